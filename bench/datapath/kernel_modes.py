@@ -20,9 +20,12 @@ from bench.framework.stats import interleaved, ratios
 from bench.framework.summary import parse_verdict
 from bench.testbed import handmade
 from bench.testbed.iperf import Path, servers
+from tests.lab.members import stop_and_identify
+from weave.api.members import encode_members
+from weave.kube.node.files import write_file
 from weave.lab import kernel
-from weave.lab.lab import temporary_lab
-from weave.lab.names import namespace
+from weave.lab.lab import Lab, temporary_lab
+from weave.lab.names import UNDERLAY, namespace
 from weave.net.crypt.capability import probe_kernel
 
 NAME = "kernel-modes"
@@ -30,11 +33,12 @@ MEASURED = "TCP pod to pod by vxlan+wireguard, vxlan+ipsec ÷ the same by a hand
 GOAL = "≥ 0.95 each"
 
 LAB = "benchmodes"
-PASSWORD = ("--password", "bench bench bench")
+TRUSTED = "trusted"
 PLAIN = "plain-wireguard"
 BASELINES = {
     "wireguard": ("hand-made VXLAN over WireGuard", 0.95),
     PLAIN: ("plain WireGuard, host to host", NO_GOAL),
+    TRUSTED: ("`vxlan` in trusted subnets", NO_GOAL),
     "ipsec": ("hand-made VXLAN in ESP", 0.95),
 }
 """The description and the goal of each comparison, by its label."""
@@ -71,9 +75,11 @@ def _compare(args: argparse.Namespace) -> Result:
     """Build all networks, let the paths of each mode take turns, compare."""
     how = f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns"
     result = Result(NAME, notes=[how, f"kernel {platform.release()}"])
-    with temporary_lab(LAB) as lab:
-        lab.up(2, options=PASSWORD)
-        measured = attach_pods(lab, args.congestion)
+    with temporary_lab(LAB) as lab, temporary_lab(f"{LAB}t") as trusting_lab:
+        _start_members(lab)
+        _start_members(trusting_lab, f"--trusted-subnets={UNDERLAY}")
+        measured, trusted = attach_pods(lab, args.congestion), attach_pods(trusting_lab, args.congestion)
+        wait_for_mode(trusting_lab, trusted, "vxlan", SETTLE_DEADLINE_S)
         for label, below, first in MODES:
             if label == "ipsec":
                 for host in ("h1", "h2"):
@@ -84,9 +90,20 @@ def _compare(args: argparse.Namespace) -> Result:
             baselines = {label: Path(a.namespace, b.address, args.congestion)}
             if label == "wireguard":
                 baselines[PLAIN] = Path(a.host, handmade_sealed.wireguard_address(first + 1), args.congestion)
-            with servers([namespace(lab.name, "h2", "p2"), b.namespace, b.host]):
+                baselines[TRUSTED] = trusted
+            pods = [namespace(each_lab.name, "h2", "p2") for each_lab in (lab, trusting_lab)]
+            with servers([*pods, b.namespace, b.host]):
                 _take_turns(result, f"vxlan+{label}", measured, baselines, args)
     return result
+
+
+def _start_members(lab: Lab, *options: str) -> None:
+    """Start two routers as on Kubernetes: without a password, and with a file of their public keys."""
+    file = lab.state_dir("h1") / "members.json"
+    hosts = lab.up(2, options=(f"--members-file={file}", *options))
+    write_file(file, encode_members(stop_and_identify(lab, host) for host in hosts), 0o600)
+    for host in hosts:
+        lab.start(host)
 
 
 def _take_turns(

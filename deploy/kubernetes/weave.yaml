@@ -239,7 +239,6 @@ spec:
             - {name: run, mountPath: /run/weave}
             - {name: netns, mountPath: /run/netns, mountPropagation: HostToContainer}
             - {name: secret, mountPath: /etc/weave/secret, readOnly: true}
-            - {name: weave-net-secret, mountPath: /etc/weave/weave-passwd, readOnly: true}
             - {name: options, mountPath: /etc/weave/options, readOnly: true}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
             - {name: tun, mountPath: /dev/net}
@@ -362,5 +361,3 @@ spec:
         - {name: options, configMap: {name: weave-net-options}}
         - name: secret # the keys `password` and, during a password rotation, `accept`
           secret: {secretName: "weave-password", optional: true, defaultMode: 0400}
-        - name: weave-net-secret # if Weave Net had a password, a new cluster does not start unencrypted
-          secret: {secretName: weave-passwd, optional: true, defaultMode: 0400}

@@ -202,6 +202,23 @@ def test_a_feature_adds_only_its_own_privileges(values, added):
     assert privileges({**ALL_OFF, **values}) - POLICY_REMOVAL == CORE | added
 
 
+def test_the_defaults_authenticate_and_encrypt_without_a_generated_secret():
+    _, settings = router_of({})
+    assert settings.members_file is not None
+    assert settings.encrypts
+    assert render({}) == render({})
+
+
+@pytest.mark.parametrize(
+    ("encryption", "expected"),
+    [({}, False), ({"sleeveDaemonSet": True}, True), ({"existingSecret": "mesh", "sleeveDaemonSet": False}, False)],
+)
+def test_the_sleeve_daemonset_needs_no_secret(encryption, expected):
+    values = {"encryption": encryption}
+    assert any(document["metadata"]["name"] == "weave-sleeve" for document in render(values)) is expected
+    assert router_of(values)[1].standalone_sleeve is expected
+
+
 @pytest.mark.parametrize("has_daemon_set", [False, True])
 def test_only_http_rules_add_the_proxy_and_its_capabilities(has_daemon_set):
     assert privileges({"httpRules": {**ON, "proxyDaemonSet": has_daemon_set}}) - privileges({}) == {

@@ -16,7 +16,7 @@ import pytest
 from tests.kubernetes import releases
 from tests.kubernetes.capture import Capture, capturing
 from tests.kubernetes.cluster import Cluster
-from tests.kubernetes.flavour import CHART, DEPLOY, PASSWORD, Flavour
+from tests.kubernetes.flavour import CHART, DEPLOY, Flavour
 from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.workload import Workload
 from tests.programs import MACHINE_PATH, PROJECT
@@ -87,8 +87,6 @@ def cluster(bare: Cluster, flavour: Flavour, captured: Capture | None) -> Cluste
     What is `captured` is captured from before that.
     """
     if flavour.chart_values:
-        password = f"--from-literal=password={PASSWORD}"
-        bare.kubectl("-n", "kube-system", "create", "secret", "generic", "weave-password", password)
         helm(bare, "install", RELEASE, str(DEPLOY / "helm" / "weave"), "--set", ",".join(flavour.chart_values))
     else:
         bare.apply(flavour.manifest())

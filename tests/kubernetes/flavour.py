@@ -6,11 +6,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.kubernetes import releases
 from tests.lab.releases import LAST_RELEASE
+from tests.lab.stock import encrypted_link_mode
 from tests.programs import MACHINE_PATH, PROJECT
-from tests.testbed.kubernetes.config import NODES, OLDEST, POD_RANGE, WORK, ClusterConfig
+from tests.testbed.kubernetes.config import NODES, OLDEST, POD_RANGE, SUBNET, WORK, ClusterConfig
+from weave.api.report import MODE_SLEEVE
 
 DEPLOY = PROJECT / "deploy"
 PASSWORD = "correct horse battery staple"
@@ -45,19 +48,33 @@ class Flavour:
         if self.release:
             return releases.manifest(self.release)
         if not self.overlay:
-            return (DEPLOY / "kubernetes" / "weave.yaml").read_text()
+            return with_kernel_links((DEPLOY / "kubernetes" / "weave.yaml").read_text())
         copy = WORK / "deploy"
         shutil.rmtree(copy, ignore_errors=True)
         shutil.copytree(DEPLOY, copy)
         directory = copy / "overlays" / self.overlay
         (directory / "password").write_text(PASSWORD)
-        return subprocess.run(
+        manifest = subprocess.run(
             [str(self.config.programs / "kubectl"), "kustomize", str(directory)],
             check=True,
             capture_output=True,
             text=True,
             timeout=DEADLINE_S,
         ).stdout
+        return manifest if self.overlay == ENCRYPTED.overlay else with_kernel_links(manifest)
+
+
+def kernel_link_options() -> dict[str, str]:
+    """Return the options with which this kernel carries the links, so that traffic outlasts the router's pod."""
+    return {"TRUSTED_SUBNETS": f"{SUBNET}.0/24"} if encrypted_link_mode() == MODE_SLEEVE else {}
+
+
+def with_kernel_links(manifest: str) -> str:
+    """Add `kernel_link_options` to a manifest."""
+    documents = list(yaml.safe_load_all(manifest))
+    [options] = [document for document in documents if document["metadata"]["name"] == "weave-net-options"]
+    options["data"] = (options.get("data") or {}) | kernel_link_options()
+    return yaml.safe_dump_all(documents)
 
 
 PLAIN = Flavour("plain")
@@ -70,7 +87,7 @@ CHART = Flavour(
     chart_values=(
         f"podCIDRs={{{POD_RANGE},fd00:a:20::/64}}",
         "dns.clusterDomain=cluster.local",
-        "encryption.existingSecret=weave-password",
+        "encryption.sleeveDaemonSet=true",
         "loadBalancer.enabled=true",
     ),
 )
@@ -81,6 +98,8 @@ HELM = Flavour("helm", release=LAST_RELEASE)
 """The modules `test_helm_*` share this cluster. Each module continues from the state that the previous module left."""
 HELM_OPERATIONS = Flavour("helm operations", release=LAST_RELEASE, config=ClusterConfig(nodes=NODES[:2]))
 """Starts with the chart of the last release, and then changes one value after the other."""
+UPGRADE = Flavour("upgrade", release=LAST_RELEASE)
+"""Starts with the open mesh of the last release's manifest."""
 PACKAGED = Flavour("packaged", config=ClusterConfig(nodes=NODES[:2]))
 """Runs the image and the chart that `make release` wrote."""
 MIGRATION = Flavour("migration", config=ClusterConfig(nodes=NODES[:2], pod_ranges=("10.200.0.0/16",)), is_captured=True)

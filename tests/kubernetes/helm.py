@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
+from tests.kubernetes.flavour import kernel_link_options
 from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_load_balancers import MACHINE
 from tests.kubernetes.test_network import netns_of
@@ -26,7 +27,9 @@ CALLER = (sys.executable, "-I", str(Path(__file__).with_name("caller.py")))
 
 def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:
     """Run `helm install` or `helm upgrade`, and wait for the rollout."""
-    helm(cluster, command, RELEASE, CHART, *options, values=values)
+    links = {} if "encryption" in values else kernel_link_options()
+    settings = [f"--set=options.{name}={value}" for name, value in links.items()]
+    helm(cluster, command, RELEASE, CHART, *settings, *options, values=values)
     ready(cluster)
 
 

@@ -1,4 +1,4 @@
-"""The chart with encryption and both IP families."""
+"""The chart without a password, and with both IP families."""
 
 from tests.kubernetes.test_network import RETURN_S, status
 from tests.kubernetes.workload import HTTP, Workload

@@ -12,7 +12,7 @@ import pytest
 from tests.kubernetes import cluster_dns, releases, test_http
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
-from tests.kubernetes.flavour import HELM_OPERATIONS, PASSWORD, flavoured
+from tests.kubernetes.flavour import HELM_OPERATIONS, PASSWORD, flavoured, kernel_link_options, with_kernel_links
 from tests.kubernetes.helm import ADOPT, BUILT, CHART, deploy, lossless_traffic
 from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_helm_3_features import EFFECT_S, FEATURES, ONLY_THE_NAME, assigned_ip, balancer
@@ -136,26 +136,26 @@ def test_an_upgrade_is_refused_if_the_pod_range_or_the_live_options_differ(clust
     cluster.kubectl(*patch, '{"data": {"CONN_LIMIT": null}}')
 
 
-def test_encryption_can_be_turned_on_and_off(workload: Workload) -> None:
+def test_a_password_can_be_turned_on_and_off(workload: Workload) -> None:
     cluster = workload.cluster
     remote = f"{workload.addresses['n2']}:{HTTP}/hostname"
     cluster.kubectl(*SYSTEM, "create", "secret", "generic", "mesh", f"--from-literal=password={PASSWORD}")
-    for values, expected in (({"encryption": {"existingSecret": "mesh"}}, True), ({}, False)):
+    for values, expected in (({"encryption": {"existingSecret": "mesh"}}, False), ({}, True)):
         deploy(cluster, "upgrade", {**AT_ONCE, **ALL_OFF, **values})
         expect(workload, remote, is_reachable=True)
         report = cluster.inside("daemonset/weave-net", "weave", "report", container="weave", namespace="kube-system")
-        assert json.loads(report)["Router"]["Encryption"] is expected
+        assert json.loads(report)["Router"]["MembersOnly"] is expected
 
 
 def test_a_switch_to_the_manifest_and_back_leaves_no_container_or_option(workload: Workload) -> None:
     """Runs the steps of docs/kubernetes.md."""
-    cluster, manifest = workload.cluster, str(BUILT / "kubernetes" / "weave.yaml")
+    cluster, manifest = workload.cluster, with_kernel_links((BUILT / "kubernetes" / "weave.yaml").read_text())
     with lossless_traffic(workload):
         cluster.kubectl(*SYSTEM, "delete", "secrets", "-l", f"owner=helm,name={RELEASE}")
-        cluster.kubectl("replace", "--save-config", "-f", manifest)
+        cluster.kubectl("replace", "--save-config", "-f", "-", stdin=manifest)
         ready(cluster)
         assert containers(cluster) == ["prepare-kernel", "weave", "agent", "weave-npc", "http-proxy"]
-        assert options(cluster) == {}
+        assert options(cluster) == kernel_link_options()
         deploy(cluster, "install", AT_ONCE, *ADOPT)
     assert containers(cluster) == ["prepare-kernel", "weave", "agent", "weave-npc"]
     expect(workload, start_pod(workload, "adopted"), is_reachable=True)

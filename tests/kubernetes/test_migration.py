@@ -179,14 +179,3 @@ def test_2_the_rollback_restores_what_weave_net_needs(cluster: Cluster, director
         assert (cluster.disk(node) / "weave" / "weave-netdata.db").read_text() == node
         imitate_node(cluster, node)  # fails if weave has left its bridge, its tunnel or its plugins
     wait_for_probe(cluster, "n2", "allowed", "open", rolled_back_at)
-
-
-def test_3_the_manifest_does_not_start_without_the_password(cluster: Cluster) -> None:
-    cluster.kubectl("-n", "kube-system", "delete", "ds/weave-net", "secret/weave-password", "--cascade=foreground")
-    cluster.apply(MIGRATION.manifest())
-    wait_for(
-        lambda: cluster.kubectl("-n", "kube-system", "logs", "ds/weave-net", "-c", "weave"),
-        lambda log: "Weave Net's Secret weave-passwd" in log,
-        "the router does not refuse to start",
-        DEADLINE_S,
-    )

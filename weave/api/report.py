@@ -128,7 +128,7 @@ class RouterReport(TypedDict):
     UID: int
     Port: int
     Encryption: bool
-    """Whether a password is set; control connections are encrypted in any case."""
+    """Whether container traffic is encrypted outside the trusted subnets; control connections always are."""
     MembersOnly: NotRequired[bool]
     """Whether the router has no password, and admits only the nodes of its Kubernetes cluster."""
     PeerDiscovery: bool

@@ -17,7 +17,7 @@ def required_inbound_ports(settings: Settings) -> tuple[RequiredInboundPort, ...
     vxlan = [] if settings.no_vxlan else [RequiredInboundPort("udp", settings.vxlan_port)]
     tunnels = (
         [RequiredInboundPort("udp", settings.vxlan_port + WIREGUARD_PORT_OFFSET), RequiredInboundPort("esp")]
-        if settings.passwords and not settings.no_vxlan
+        if settings.encrypts and not settings.no_vxlan
         else []
     )
     return (

@@ -97,7 +97,7 @@ def _add_mesh_options(group: argparse._ArgumentGroup) -> None:
         action=_CommaListAction,
         metavar="CIDR,...",
         default="",
-        help="underlay subnets over which container traffic may travel unencrypted though a password is set",
+        help="underlay subnets over which container traffic may travel unencrypted",
     )
     add(
         "--direct-subnets",

@@ -13,6 +13,7 @@ from weave.api import codes
 from weave.api.findings import THIS_HOST, Finding
 from weave.api.members import MAX_FILE_BYTES, MemberList, decode_members
 from weave.controllers.component import Component
+from weave.controllers.links.link_modes import ENCRYPTS_FOR_MEMBERS
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.errors import RemoteError
 from weave.logs import fields
@@ -105,8 +106,12 @@ class MemberAdmission:
     def _list_findings(self) -> list[Finding]:
         if self._read_error:
             return [codes.MEMBERS_FILE_UNREADABLE.finding(THIS_HOST, path=self._path, reason=self._read_error)]
-        return [
-            codes.ROUTER_ADMITS_ANY_MACHINE.finding(peer.nickname, host=peer.nickname)
-            for peer in self._linked.peers()
-            if peer.features and MEMBERS_ONLY not in peer.features
-        ]
+        peers = [peer for peer in self._linked.peers() if peer.features]
+        does_any_encrypt = any(ENCRYPTS_FOR_MEMBERS in peer.features for peer in peers)
+        findings = []
+        for peer in peers:
+            if MEMBERS_ONLY not in peer.features:
+                findings.append(codes.ROUTER_ADMITS_ANY_MACHINE.finding(peer.nickname, host=peer.nickname))
+            elif does_any_encrypt and ENCRYPTS_FOR_MEMBERS not in peer.features:
+                findings.append(codes.ROUTER_DOES_NOT_ENCRYPT.finding(peer.nickname, host=peer.nickname))
+        return findings

@@ -15,7 +15,7 @@ from weave import __version__
 from weave.config.settings import Settings
 from weave.controllers.containers import endpoints
 from weave.controllers.links import multicast
-from weave.controllers.links.link_modes import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED
+from weave.controllers.links.link_modes import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, ENCRYPTS_FOR_MEMBERS
 from weave.controllers.names.name_servers import ANSWERS_NAMES
 from weave.controllers.peer_state import LocalPeerState
 from weave.dns.entry import decode_name_entry
@@ -92,6 +92,7 @@ def build_mesh_core(
                 **LINK_CAPABILITIES,
                 **({} if is_inter_cluster else CLUSTER_CAPABILITIES),
                 ENCRYPTED: bool(settings.passwords),
+                **({ENCRYPTS_FOR_MEMBERS: True} if settings.encrypts_for_members else {}),
                 CAN_SLEEVE: has_tap(),
                 CAN_VXLAN: not settings.no_vxlan,
                 CARRIES: datapath.carries,

@@ -94,7 +94,7 @@ def join_request(
         replace(cluster, ranges=cluster.ranges or _ipam_ranges_in_use(report)),
         peers,
         rows[0]["Version"] if rows else 0,
-        report["Router"]["Encryption"],
+        report["Router"]["Encryption"] and not report["Router"].get("MembersOnly"),
         report["Router"]["Name"],
         rows[0].get("ID", "") if len(rows) > 1 else "",
     )

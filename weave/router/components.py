@@ -28,6 +28,7 @@ from weave.controllers.networks import routes as network_routes
 from weave.controllers.report_rows import DnsRecordRowCache
 from weave.controllers.router_core import RouterCore
 from weave.diagnosis import feature as diagnosis
+from weave.errors import LocalError
 from weave.features.clusters import feature as clusters
 from weave.features.clusters.exports import feature as exports
 from weave.features.flows import feature as flows
@@ -136,8 +137,10 @@ class RouterComponents:
     def create_invitation(self) -> Invitation:
         """Create a one-time token with which a new host can join the network.
 
-        Fail if the network's password cannot be written to a password file.
+        Fail if only members may join, or if the network's password cannot be written to a password file.
         """
+        if self.core.settings.members_file is not None:
+            raise LocalError("this cluster admits only its nodes; to add other hosts, create the Secret weave-password")
         mesh = self.core.mesh
         token = make_token(secrets.token_bytes(TOKEN_BYTES))
         mesh.join_settings_hook.first_result()

@@ -80,7 +80,7 @@ def router_report(
         "NickName": settings.nickname,
         "UID": uid,
         "Port": settings.port,
-        "Encryption": bool(settings.passwords),
+        "Encryption": settings.encrypts,
         "MembersOnly": settings.members_file is not None,
         "PeerDiscovery": not settings.no_discovery,
         "Targets": sorted(target.address for target in core.dial_targets() if target.is_user_configured),
@@ -167,14 +167,14 @@ def _active_connection_row(
 ) -> ConnectionReport:
     mode = link.mode if link is not None else MODE_NONE
     attributes: dict[str, object] = {"mode": mode, "name": mode, "mtu": mtu}
-    is_sealed = is_link_encrypted(mode, has_password=bool(settings.passwords))
+    is_sealed = is_link_encrypted(mode, has_password=settings.encrypts)
     if is_sealed is not None:
         attributes["encrypted"] = is_sealed
     if view.rtt_s is not None:
         attributes["rtt_ms"] = round(view.rtt_s * 1000, 2)
     reason = link.reason if link is not None and link.mode == MODE_NONE else ""
     info = f"{mode:<6} {view.peer}({view.nickname}) {reason}".rstrip()  # Weave Net's format, which scripts parse
-    if settings.passwords:
+    if settings.encrypts:
         encryption = "unencrypted" if is_sealed is False else "encrypted"
         info = f"{encryption:<11} {info}"
     return {

@@ -249,8 +249,8 @@ class Router:
         )
 
     def _probe_capabilities(self) -> KernelCapabilities | None:
-        """Probe the kernel's encryption support; return None if no password is set or VXLAN is disabled."""
-        if not self._settings.passwords or self._settings.no_vxlan:
+        """Probe the kernel's encryption support; return None if encryption or VXLAN is disabled."""
+        if not self._settings.encrypts or self._settings.no_vxlan:
             return None
         from weave.net.crypt.capability import probe_kernel
 
@@ -278,7 +278,7 @@ class Router:
                 secure = None
             else:
                 secure = await stack.enter_async_context(
-                    _open_secure_links(config, state, psks, datapath, capabilities)
+                    _open_secure_links(settings, config, state, psks, datapath, capabilities)
                 )
             prober = await stack.enter_async_context(VxlanProber.open(config))
             gate = build_gate(settings, me, psks)
@@ -316,6 +316,7 @@ class Router:
 
 
 def _open_secure_links(
+    settings: Settings,
     config: DatapathConfig,
     state: LocalPeerState,
     psks: tuple[bytes, ...],
@@ -335,6 +336,7 @@ def _open_secure_links(
             underlay_mtu=datapath.underlay_mtu,
             ability=capabilities,
             vteps_in_use=frozenset(datapath.adopted()),
+            adopts_plain_links=settings.encrypts_for_members,
         )
     )
 

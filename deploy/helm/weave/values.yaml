@@ -25,10 +25,11 @@ cni:
 
 encryption:
   # A Secret with the key `password`, and during a password rotation also `accept`. No router starts without this Secret.
-  # If no Secret is named, the routers use the Secret weave-password if it exists.
+  # If no Secret is named, the routers use the Secret weave-password if it exists, and otherwise the nodes' own keys.
   existingSecret: ""
-  # With existingSecret: run the sleeve in the DaemonSet weave-sleeve, so that a router restart does not interrupt traffic.
-  sleeveDaemonSet: true
+  # Run the sleeve in the DaemonSet weave-sleeve, so that a router restart does not interrupt links without WireGuard or ESP.
+  # If unset, the DaemonSet runs only with existingSecret.
+  sleeveDaemonSet: null
 
 cluster:
   # The name of this cluster, such as eu-west, to join other clusters (docs/clusters.md).

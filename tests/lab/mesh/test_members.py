@@ -1,30 +1,30 @@
 """Routers with a members file and no password, as on Kubernetes."""
 
 import signal
-import sys
-from contextlib import chdir
+from collections.abc import Mapping
+from contextlib import ExitStack, chdir
+from itertools import combinations
 from pathlib import Path
 
 import pytest
 
+from tests.lab.members import stop_and_identify
+from tests.lab.pings import INTERVAL_S, pinging
 from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.stock import encrypted_link_mode
 from tests.lab.traffic import talking
-from tests.lab.world import LAB, World, fresh
+from tests.lab.world import LAB, World, fresh, sleeve_only
+from tests.scripts import read_script
 from weave.api.members import Member, encode_members
+from weave.api.report import MODE_SLEEVE, MODE_VXLAN
 from weave.kube.node.files import write_file
-from weave.lab import kernel, probes
-from weave.lab.names import underlay_address
+from weave.lab import probes
+from weave.lab.names import UNDERLAY, underlay_address
 
 pytestmark = [*LAB, pytest.mark.timeout(600)]
 NODES = ("h1", "h2", "h3")
 GUEST = "h4"
-
-
-def stop_and_identify(net: World, host: str) -> Member:
-    """Stop a router, and read its identity as `weave-kube router` does."""
-    net.lab.kill(host, signal.SIGTERM)
-    peer, key = kernel.run(sys.executable, "-m", "weave.router.identify", str(net.state(host))).split()
-    return Member(host, peer, key, (str(underlay_address(int(host[1:]))),))
+FORGE = read_script("packets/forged_vxlan")
 
 
 def findings(net: World, host: str) -> str:
@@ -37,32 +37,58 @@ def wait_for_refusal(net: World, host: str, other: str) -> None:
     assert other not in probes.connected_peers(net.report(host))
 
 
+def count_forged_frames(net: World) -> int:
+    """Have the guest send VXLAN with the source IP of h2, and return how many frames reach the bridge of h1."""
+    with probes.capture_packets(net.lab, "h1", "weave", "arp") as seen:
+        net.python(GUEST, FORGE, str(underlay_address(1)), str(underlay_address(2)))
+    return sum("10.47.0.1" in line for line in seen.lines)
+
+
+def assert_encrypted(net: World, ips: Mapping[str, str], mode: str) -> None:
+    for host, other in combinations(NODES, 2):
+        net.wait_for_link(host, other, mode)
+    net.until(lambda: count_forged_frames(net), lambda count: count == 0, "h1 accepts forged VXLAN")
+    with probes.capture_packets(net.lab, "h2", "eth0", f"udp port 6784 and not host {underlay_address(4)}") as seen:
+        for name in "ac":
+            net.inside(name, "ping", "-c1", "-w5", "-s", "1422", ips["b"])  # the MTU of the open mesh
+    assert seen.lines == []
+
+
 @pytest.mark.compat
-def test_a_rolling_upgrade_closes_an_open_mesh_and_a_rollback_breaks_no_stream(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_blocked", [False, True], ids=["open-ports", "blocked-tunnels"])
+def test_a_rollout_closes_and_encrypts_an_open_mesh(is_blocked: bool, tmp_path: Path) -> None:
     release, file = weave_release(LAST_RELEASE, tmp_path), tmp_path / "members.json"
-    with fresh("members") as net:
+    with (sleeve_only if is_blocked else fresh)("members") as net:
         with chdir(release):  # `python -m` imports from the working directory first
             net.lab.up(4, options=("--no-password",))
             net.connected(*NODES, GUEST)
             ips = {name: net.container(host, name) for host, name in zip((*NODES, GUEST), "abcg", strict=True)}
         net.until(lambda: [net.reaches(name, ips["a"]) for name in "bcg"], all, "the open mesh does not work")
+        assert count_forged_frames(net) > 0, "the forged frames do not even reach an open router"
         members = {
             host: Member(host, net.report(host)["Router"]["Name"], "", (str(underlay_address(number)),))
             for number, host in enumerate(NODES, 1)
         }
         with talking(net, "b", "c"):
-            for host in NODES:
-                members[host] = stop_and_identify(net, host)
-                write_file(file, encode_members(members.values()), 0o600)
-                net.lab.start(host, options=(f"--members-file={file}",))
-                net.connected(*NODES)
-                wait_for_refusal(net, host, GUEST)
-                if host == "h1":
-                    assert not net.reaches("g", ips["a"]), "the guest reaches a closed node through its old FDB entries"
-                    check = net.lab.execute("h1", "weave", "check", timeout=120)
-                    assert check.returncode == 1
-                    assert all(f"the router of {old} lets any machine join" in check.stdout for old in ("h2", "h3"))
-            net.until(lambda: findings(net, "h1"), lambda text: "any machine" not in text, "an open router is reported")
+            with ExitStack() as stack:
+                series = [
+                    stack.enter_context(pinging(net.lab, client, ips[server])) for client, server in ("ab", "bc", "ca")
+                ]
+                for host in NODES:
+                    members[host] = stop_and_identify(net.lab, host)
+                    write_file(file, encode_members(members.values()), 0o600)
+                    net.lab.start(host, options=(f"--members-file={file}",))
+                    net.connected(*NODES)
+                    wait_for_refusal(net, host, GUEST)
+                    if host == "h1":
+                        assert not net.reaches("g", ips["a"]), "the guest reaches a closed node"
+                        check = net.lab.execute("h1", "weave", "check", timeout=120)
+                        assert check.returncode == 1
+                        assert all(f"router of {old} lets any machine join" in check.stdout for old in ("h2", "h3"))
+                assert_encrypted(net, ips, MODE_SLEEVE if is_blocked else encrypted_link_mode())
+            print("longest gaps:", *(f"{pings.longest_outage_s:.2f} s" for pings in series))
+            assert all(pings.lost * INTERVAL_S <= 1 for pings in series)
+            assert "any machine" not in findings(net, "h1")
             assert not any(net.reaches("g", ips[name]) for name in "abc")
             for host in NODES:
                 net.lab.kill(host, signal.SIGTERM)
@@ -73,13 +99,25 @@ def test_a_rolling_upgrade_closes_an_open_mesh_and_a_rollback_breaks_no_stream(t
         assert not [host for host in NODES if "Traceback" in net.log(host)]
 
 
+@pytest.mark.parametrize("option", [f"--trusted-subnets={UNDERLAY}", "--no-password"])
+def test_an_option_keeps_plain_vxlan_between_members(option: str, tmp_path: Path) -> None:
+    file = tmp_path / "members.json"
+    with fresh("plain") as net:
+        net.lab.up(3, options=(f"--members-file={file}", option))
+        write_file(file, encode_members(stop_and_identify(net.lab, host) for host in ("h1", "h2")), 0o600)
+        for host in ("h1", "h2"):
+            net.lab.start(host)
+        net.wait_for_link("h1", "h2", MODE_VXLAN)
+        wait_for_refusal(net, "h1", "h3")
+
+
 def test_routers_follow_the_file_and_admit_no_peer_without_it(tmp_path: Path) -> None:
     file = tmp_path / "members.json"
     with fresh("listed") as net:
         net.lab.up(3, options=(f"--members-file={file}",))
         wait_for_refusal(net, "h1", "h2")
         assert "admits no peer" in findings(net, "h1")
-        members = [stop_and_identify(net, host) for host in NODES]
+        members = [stop_and_identify(net.lab, host) for host in NODES]
         for host in NODES:
             net.lab.start(host)
         write_file(file, encode_members(members), 0o600)
@@ -90,3 +128,4 @@ def test_routers_follow_the_file_and_admit_no_peer_without_it(tmp_path: Path) ->
         net.until(lambda: net.reaches("c", ips["a"]), lambda is_open: not is_open, "a removed member keeps its link")
         assert probes.connected_peers(net.report("h1")) == {"h2"}
         assert net.reaches("b", ips["a"])
+        assert "admits only its nodes" in net.refused("h1", "invite")

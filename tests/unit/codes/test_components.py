@@ -48,8 +48,9 @@ from weave.controllers.containers.range_watch import RouteOverlapMonitor
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.hosts import controller as hosts
 from weave.controllers.links.direct import DirectRoutingController
+from weave.controllers.links.link_modes import ENCRYPTS_FOR_MEMBERS
 from weave.controllers.lww import VersionedValue
-from weave.controllers.member_admission import MemberAdmission
+from weave.controllers.member_admission import MEMBERS_ONLY, MemberAdmission
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
@@ -211,8 +212,12 @@ async def test_problems_that_the_kubernetes_agent_reports(code: str, verdict: Se
     assert_replayed(code, verdict, pods.component.warnings())
 
 
-def member_findings(path: Path, **features: bool) -> Iterable[Finding]:
-    linked: Any = SimpleNamespace(set_members=Hook(), peers=lambda: [SimpleNamespace(nickname="h2", features=features)])
+def member_findings(path: Path, *features: str) -> Iterable[Finding]:
+    peers = [
+        SimpleNamespace(nickname="h1", features=(MEMBERS_ONLY, ENCRYPTS_FOR_MEMBERS)),
+        SimpleNamespace(nickname="h2", features=features),
+    ]
+    linked: Any = SimpleNamespace(set_members=Hook(), peers=lambda: peers)
     admission = MemberAdmission(
         path, FakeMesh(), linked, on_members_changed=Hook(), remove_links_to_unknown_peers=AsyncHook()
     )
@@ -223,9 +228,15 @@ async def test_a_missing_members_file(tmp_path: Path) -> None:
     assert_replayed("members-file-unreadable", BROKEN, member_findings(tmp_path / "members.json"))
 
 
-async def test_a_member_that_admits_any_machine(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("code", "verdict", "features"),
+    [case("router-admits-any-machine", BROKEN, "encrypted"), case("router-does-not-encrypt", WARNING, MEMBERS_ONLY)],
+)
+async def test_a_member_with_weaker_protection(
+    code: str, verdict: Severity, features: Sequence[str], tmp_path: Path
+) -> None:
     (tmp_path / "members.json").write_bytes(encode_members([]))
-    assert_replayed("router-admits-any-machine", BROKEN, member_findings(tmp_path / "members.json", encrypted=False))
+    assert_replayed(code, verdict, member_findings(tmp_path / "members.json", *features))
 
 
 async def test_a_service_label_without_a_port() -> None:

@@ -43,7 +43,7 @@ async def test_an_unconnected_node_is_dialled_at_its_external_ip(scene, monkeypa
     scene.cluster.nodes["n2"]["status"]["addresses"] += external
     async with scene.playing():
         await until(lambda: scene.control.targets == ["192.0.2.2", "203.0.113.2"])
-    assert caplog.text.count("needs a password") == 1
+    assert caplog.text.count("needs encryption") == 1
 
 
 @pytest.mark.slow

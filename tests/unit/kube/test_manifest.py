@@ -168,14 +168,6 @@ def test_both_passwords_are_read_from_the_optional_secret(pod):
     assert (options.secret_file, options.second_password_file) == (Path(place, "password"), Path(place, "accept"))
 
 
-def test_the_secret_of_weave_net_is_mounted_where_the_router_checks_for_it(pod):
-    [volume] = [volume for volume in pod["volumes"] if volume.get("secret", {}).get("secretName") == "weave-passwd"]
-    [router] = [container for container in pod["containers"] if container["name"] == "weave"]
-    [path] = [mount["mountPath"] for mount in router["volumeMounts"] if mount["name"] == volume["name"]]
-    assert volume["secret"]["optional"]
-    assert parse_options(router["command"][1:], {"NODE_NAME": "n1"}).weave_net_secret_dir == Path(path)
-
-
 def test_pods_of_every_node_survive_pressure_and_taints(pod):
     assert pod["tolerations"] == [{"operator": "Exists"}]
     assert pod["priorityClassName"] == "system-node-critical"

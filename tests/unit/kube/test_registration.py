@@ -15,7 +15,7 @@ from weave.kube.node import registration
 from weave.kube.node.member_sync import load_members
 from weave.kube.node.nodes import IDENTITY_ANNOTATION
 from weave.kube.node.options import parse_options
-from weave.kube.node.registration import lost_encryption_error, register_node
+from weave.kube.node.registration import register_node
 from weave.kube.node.state_file import load_membership
 
 
@@ -123,31 +123,3 @@ async def test_a_node_that_would_not_start_does_not_become_a_member(tmp_path):
         with pytest.raises(LocalError, match="recorded the range already"):
             await register_node(options_for(tmp_path, "n2", WEAVE_MTU="large"), client)
     assert [member["node"] for member in cluster.record["members"].values()] == ["n1"]
-
-
-def options_with_secrets(path, **environ):
-    (path / "old" / "..data").mkdir(parents=True, exist_ok=True)
-    arguments = [f"--state-dir={path}/state", f"--weave-net-secret={path}/old", f"--secret-file={path}/password"]
-    return parse_options(["router", *arguments], {"NODE_NAME": "n1", **environ})
-
-
-def test_the_secret_of_weave_net_requires_a_password_or_an_opt_out(tmp_path):
-    assert not lost_encryption_error(options_with_secrets(tmp_path))
-    (tmp_path / "old" / "any-key").touch()
-    assert lost_encryption_error(options_with_secrets(tmp_path))
-    assert not lost_encryption_error(options_with_secrets(tmp_path, EXTRA_ARGS="--no-password"))
-    assert not lost_encryption_error(options_with_secrets(tmp_path, WEAVE_PASSWORD="secret"))
-    (tmp_path / "password").touch()
-    assert not lost_encryption_error(options_with_secrets(tmp_path))
-
-
-@pytest.mark.slow
-async def test_the_secret_of_weave_net_stops_only_a_new_cluster(tmp_path):
-    cluster, options = FakeCluster(), options_with_secrets(tmp_path)
-    cluster.add_node("n1", "192.0.2.1")
-    (tmp_path / "old" / "weave-passwd").touch()
-    async with asking(cluster) as client:
-        with pytest.raises(LocalError, match="weave-passwd"):
-            await register_node(options, client)
-        seed = await register_node(options_with_secrets(tmp_path, EXTRA_ARGS="--no-password"), client)
-        assert await register_node(options, client) == seed

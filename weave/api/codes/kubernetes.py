@@ -62,8 +62,8 @@ POD_NETWORK_DOWN = FindingType(
 NODE_NEEDS_PASSWORD = FindingType(
     "node-needs-password",
     "mesh",
-    "this node has no connection to {nodes}, and dials a node's public ExternalIP only if the cluster has a password",
-    remedy="if such a node is at another site, create the Secret weave-password, and restart the weave pods",
+    "this node has no connection to {nodes}, and dials a node's public ExternalIP only if its links are encrypted",
+    remedy="if such a node is at another site, remove --no-password from EXTRA_ARGS, and restart the weave pods",
 )
 MEMBERS_FILE_UNREADABLE = FindingType(
     "members-file-unreadable",
@@ -74,6 +74,12 @@ MEMBERS_FILE_UNREADABLE = FindingType(
 ROUTER_ADMITS_ANY_MACHINE = FindingType(
     "router-admits-any-machine",
     "mesh",
-    "the router of {host} lets any machine join the mesh",
+    "the router of {host} lets any machine join the mesh, and its links are not encrypted",
     remedy="upgrade weave on {host}; if a rollout has stopped, `kubectl rollout status` shows why",
+)
+ROUTER_DOES_NOT_ENCRYPT = FindingType(
+    "router-does-not-encrypt",
+    "mesh",
+    "the links of {host} are not encrypted, because its router runs with --no-password, unlike other routers",
+    remedy="restart the weave pods, so that all routers have the same options",
 )

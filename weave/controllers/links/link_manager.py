@@ -9,6 +9,7 @@ until the peers have announced their endpoints, so that a restart does not inter
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 import trio
@@ -136,7 +137,9 @@ class LinkManager:
 
     def links_with_direct_routing_state(self) -> Sequence[LinkDecision]:
         """Return the links to peers, for the status report."""
-        return self.links if self.direct_routing is None else self.direct_routing.annotate_direct_routing(self.links)
+        migrating = self._modes.migration.migrating_peers
+        links = [replace(link, mode=MODE_VXLAN) if link.peer in migrating else link for link in self.links]
+        return links if self.direct_routing is None else self.direct_routing.annotate_direct_routing(links)
 
     def peers_with_recent_mode_change(self) -> frozenset[PeerName]:
         """Return the peers whose link has just entered its current mode."""
@@ -237,6 +240,7 @@ class LinkManager:
             self.segment_mtu.deadline(),
             self._multicast.membership_table.next_flood_expiry(),
             self._sleeve_sessions.deadline(),
+            self._modes.migration.deadline(),
         )
 
     async def _watch_drift(self) -> None:
@@ -257,7 +261,7 @@ class LinkManager:
     @property
     def _pinned_subnets(self) -> Sequence[IPNetwork]:
         """Return the subnets whose addresses get plain VXLAN only on a proved interface."""
-        return self._settings.trusted_subnets if self._settings.passwords else ()
+        return self._settings.trusted_subnets if self._settings.encrypts else ()
 
     def _prove_interfaces(self, *, only_if_new: bool) -> bool:
         """Update the interfaces on which the trusted addresses are proved; return whether they have changed."""
@@ -283,13 +287,19 @@ class LinkManager:
     def _plain_vteps(self) -> set[IPAddress]:
         """Return the addresses to which plain VXLAN or its probes may be sent."""
         decided = (link.vtep for link in self.links if link.mode == MODE_VXLAN and link.vtep is not None)
-        return {*decided, *self._modes.vxlan_unreachable_peers.values(), *self._adopted_fdb_entries.vteps()}
+        return {
+            *decided,
+            *self._modes.vxlan_unreachable_peers.values(),
+            *self._modes.migration.sources,
+            *self._adopted_fdb_entries.vteps(),
+        }
 
     def _extra_plain_vxlan_sources(self) -> set[IPAddress]:
         """Return the source IPs from which plain VXLAN is accepted although no FDB entry may point to them."""
         return {
             *self._modes.vxlan_unreachable_peers.values(),
             *self._modes.alternate_vxlan_sources,
+            *self._modes.migration.sources,
             *self._adopted_fdb_entries.alternate_vxlan_sources(),
         }
 
@@ -305,7 +315,8 @@ class LinkManager:
             name = PeerName(previous.peer_by_mac.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
                 behind[name].append(endpoint)
-        sources = frozenset() if self._settings.passwords else self._datapath.adopted_vxlan_sources()
+        has_plain_links = not self._settings.encrypts or self._modes.migration.sources
+        sources = self._datapath.adopted_vxlan_sources() if has_plain_links else frozenset()
         if self._mesh.members is not None:
             sources &= self._mesh.members.addresses
         self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind, sources)
@@ -331,7 +342,7 @@ class LinkManager:
         self._choose_link_modes()
         self._sleeve_sessions.update_wan_links()
         self._prune_adopted_entries()
-        open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
+        open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE or link.vtep}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
         remotes = self._adopted_fdb_entries.merge_with_announced_hosts(named)
         endpoints = self._add_joined_cluster_endpoints(self.endpoints())
@@ -418,7 +429,9 @@ class LinkManager:
             link.vtep for link in self.links if link.mode != MODE_VXLAN
         } | self._encrypted_tunnels.adopted_vteps()
         plain = [remote.vtep for remote in remotes if remote.vtep is not None and remote.vtep not in tunnels]
-        await self._encrypted_tunnels.reconcile([*plain, *self._modes.vxlan_unreachable_peers.values()])
+        await self._encrypted_tunnels.reconcile(
+            [*plain, *self._modes.vxlan_unreachable_peers.values(), *self._modes.migration.destinations]
+        )
         return self._encrypted_tunnels.accepted_vxlan_sources()
 
     def accept_relay_request(self, client: PeerName) -> None:
@@ -442,13 +455,15 @@ class LinkManager:
         for link in self.links:
             self._adopted_fdb_entries.drop_entries_to({link.underlay_address, inner_address(link.peer)} - {link.vtep})
         self._adopted_fdb_entries.drop_entries_to(link.peer for link in self.links if link.mode != MODE_SLEEVE)
-        if self._settings.passwords:
+        self._modes.migration.retain_adopted(self._adopted_fdb_entries.vteps())
+        if self._settings.encrypts:
             trusted = self._settings.trusted_subnets
             sealed = frozenset() if self._encrypted_tunnels is None else self._encrypted_tunnels.adopted_vteps()
+            permitted = sealed | self._modes.migration.destinations
             self._adopted_fdb_entries.drop_entries_to(
                 vtep
                 for vtep in self._adopted_fdb_entries.vteps()
-                if vtep not in sealed and not is_in_subnets(vtep, trusted)
+                if vtep not in permitted and not is_in_subnets(vtep, trusted)
             )
 
     def _choose_link_modes(self) -> None:

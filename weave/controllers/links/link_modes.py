@@ -14,6 +14,7 @@ import trio
 from weave.api.report import BEHIND_NAT, MODE_VXLAN
 from weave.config.settings import Settings
 from weave.controllers.links.linked_peers import MultiClusterMeshView
+from weave.controllers.links.plain_migration import PlainLinkMigration
 from weave.controllers.links.proof_store import VerifiedAddressStore
 from weave.controllers.links.underlay import (
     LinkDecision,
@@ -53,6 +54,7 @@ log = logging.getLogger("weave.links")
 STARTING_S = 6.0
 """A new link without an answer is reported as starting for this time: the sleeve handshakes and measures first."""
 ENCRYPTED = "encrypted"
+ENCRYPTS_FOR_MEMBERS = "member-keys"
 CAN_SLEEVE = "sleeve"
 CAN_VXLAN = "vxlan"
 CARRIES = "mtu"
@@ -82,6 +84,7 @@ class LinkModeSelector:
         self._encrypted_tunnels = secure
         self._verified_addresses = verified_addresses
         self.links: list[LinkDecision] = []
+        self.migration = PlainLinkMigration(() if secure is None else secure.adopted_plain_vteps)
         self._mode_and_start_by_peer: dict[PeerName, tuple[str, float]] = {}
         """The mode of the link to each reachable peer, and since when."""
         self.vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
@@ -153,6 +156,9 @@ class LinkModeSelector:
             for source in alternate_vxlan_sources(peer, link, encrypts=bool(self._settings.passwords))
         }
         links = self._keep_kernel_paths(self._fall_back_from_broken_vxlan(peers, links, pass_duration_s))
+        if self._settings.encrypts_for_members:
+            plain_peers = {peer.name for peer in peers if not peer.encrypts}
+            links = self.migration.apply(links, plain_peers, self._sleeve_sessions(), trio.current_time())
         self._record_mode_changes(links)
         if links == self.links:
             return False
@@ -242,7 +248,7 @@ class LinkModeSelector:
         tunnels = {} if self._encrypted_tunnels is None else self._encrypted_tunnels.links()
         permitted_vteps = {peer: tunnel.installed_vteps for peer, tunnel in tunnels.items()}
         permitted_vteps |= {peer: (address,) for peer, address in self.vxlan_unreachable_peers.items()}
-        sessions = {peer for peer, status in self._sleeve.statuses.items() if status.established}
+        sessions = self._sleeve_sessions()
         return [
             keep_kernel_path(
                 link,
@@ -253,6 +259,9 @@ class LinkModeSelector:
             for link in links
         ]
 
+    def _sleeve_sessions(self) -> set[PeerName]:
+        return {PeerName(peer) for peer, status in self._sleeve.statuses.items() if status.established}
+
     def _upgrade_to_tunnels(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Request encrypted kernel tunnels for eligible peers, and switch each link to its tunnel once that is up."""
         if self._encrypted_tunnels is None:
@@ -260,9 +269,7 @@ class LinkModeSelector:
         desired = [
             (peer, link)
             for peer, link in zip(peers, links, strict=True)
-            if wants_encrypted_tunnel(
-                peer, link, encrypts=bool(self._settings.passwords), capabilities=self._capabilities
-            )
+            if wants_encrypted_tunnel(peer, link, encrypts=self._settings.encrypts, capabilities=self._capabilities)
         ]
         remote_peers = (self._tunnel_peer_config(peer, link) for peer, link in desired)
         self._encrypted_tunnels.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
@@ -317,7 +324,7 @@ class LinkModeSelector:
                     nickname=peer.nickname,
                     control_connection_address=host,
                     advertised_addresses=advertised,
-                    has_password=bool(peer.features.get(ENCRYPTED)),
+                    encrypts=self._does_peer_encrypt(peer),
                     supports_sleeve=bool(peer.features.get(CAN_SLEEVE)),
                     allows_vxlan=peer.features.get(CAN_VXLAN) is not False,
                     trusts_local_host=trusts if isinstance(trusts, bool) else None,
@@ -328,6 +335,12 @@ class LinkModeSelector:
                 )
             )
         return result
+
+    def _does_peer_encrypt(self, peer: PeerView) -> bool:
+        """Return whether a peer encrypts its link to this host. Only a member's signed record permits plaintext."""
+        if self._settings.encrypts_for_members:
+            return not peer.features or ENCRYPTS_FOR_MEMBERS in peer.features
+        return bool(peer.features.get(ENCRYPTED))
 
     def _update_sleeve_peer_config(
         self, peer: PeerView, connection: ConnectionView | None, advertised: Sequence[IPAddress]

@@ -1,6 +1,6 @@
 """Choose the link mode and the underlay address for each peer. No I/O.
 
-If either host has a password, unencrypted VXLAN is used only if each host trusts the other's address. If the link needs
+If either host encrypts, unencrypted VXLAN is used only if each host trusts the other's address. If the link needs
 encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `upgrade_to_tunnel`
 upgrades the link to an encrypted kernel tunnel if both kernels support one and a probe has succeeded. If the link needs
 the sleeve and either host does not support the sleeve, the mode is `none`. Each decision includes the reason why no
@@ -31,8 +31,8 @@ class PeerUnderlay:
     control_connection_address: IPAddress | None
     """Remote address of the control connection, which is the most reliable source; None without a connection."""
     advertised_addresses: tuple[IPAddress, ...]
-    has_password: bool
-    """The peer runs with a password."""
+    encrypts: bool
+    """The peer has a password, or both hosts encrypt with their members' keys."""
     trusts_local_host: bool | None
     """Whether the peer trusts this host's address, as sent in the handshake; None without a direct connection."""
     trusted_subnets: tuple[IPNetwork, ...]
@@ -83,20 +83,19 @@ def choose_link_mode(
 ) -> LinkDecision:
     """Choose the link mode for `peer`: VXLAN, the sleeve or none.
 
-    The choice depends on the passwords, trusted subnets and capabilities of both hosts. `pinned_addresses` have a
+    The choice depends on the encryption, trusted subnets and capabilities of both hosts. `pinned_addresses` have a
     proved interface (`interface_proof`); None if this host requires no such proof.
     """
     address = (
         peer.control_connection_address or peer.verified_address or _choose_advertised_address(peer, own_addresses)
     )
-    plain = "no password is set"
-    if encrypts or peer.has_password:
-        plain = "both ends trust this underlay"
+    is_encrypted = encrypts or peer.encrypts
+    plain = "both ends trust this underlay" if is_encrypted else "encryption is off"
     reason = _vxlan_unavailable_reason(peer, address, capabilities) or (
-        _untrusted_reason(peer, address, trusted_subnets, own_addresses) if encrypts or peer.has_password else None
+        _untrusted_reason(peer, address, trusted_subnets, own_addresses) if is_encrypted else None
     )
-    if reason is None and pinned_addresses is not None and address not in pinned_addresses:
-        reason = f"a password is set and no control connection has proved the route to {address}"
+    if is_encrypted and reason is None and pinned_addresses is not None and address not in pinned_addresses:
+        reason = f"encryption is on and no control connection has proved the route to {address}"
     if reason is None:
         return LinkDecision(peer.name, peer.nickname, MODE_VXLAN, address, plain, address)
     if capabilities.supports_sleeve and peer.supports_sleeve:
@@ -109,10 +108,10 @@ def alternate_vxlan_sources(peer: PeerUnderlay, link: LinkDecision, *, encrypts:
     """Return the source IPs other than the link's VTEP from which the peer's plain VXLAN is accepted.
 
     A multihomed peer sends from the source IP of its route, even if this host has dialled another of its IPs. An
-    advertised address is unproved, so it counts only without a password, where any host could join the mesh anyway.
+    advertised address is unproved, so it counts only without encryption, where a source IP can be forged anyway.
     """
     vtep = link.vtep
-    if encrypts or peer.has_password or vtep is None:
+    if encrypts or peer.encrypts or vtep is None:
         return set()
     if _is_translated_address(vtep, peer.advertised_addresses):
         return set()
@@ -162,7 +161,7 @@ def wants_encrypted_tunnel(
         decision.mode != MODE_VXLAN
         and decision.underlay_address is not None
         and encrypts
-        and peer.has_password
+        and peer.encrypts
         and capabilities.allows_vxlan
         and peer.allows_vxlan
     )
@@ -226,14 +225,14 @@ def _untrusted_reason(
 ) -> str | None:
     """Return why the link to a peer needs encryption; None if each host has the other in `--trusted-subnets`."""
     if address is None or not is_in_subnets(address, trusted_subnets):
-        return f"a password is set and {address} is not in --trusted-subnets of this host"
+        return f"encryption is on and {address} is not in --trusted-subnets of this host"
     they_trust = peer.trusts_local_host
     if they_trust is None:
         they_trust = any(is_in_subnets(own, peer.trusted_subnets) for own in own_addresses)
     if not they_trust:
-        return "a password is set and this host's address is not in --trusted-subnets of that peer"
+        return "encryption is on and this host's address is not in --trusted-subnets of that peer"
     if address not in (peer.control_connection_address, peer.verified_address):
-        return f"a password is set and that peer has not proved that it is at {address}"
+        return f"encryption is on and that peer has not proved that it is at {address}"
     return None
 
 

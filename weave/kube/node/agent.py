@@ -258,8 +258,8 @@ class Agent:
         targets = self._further_addresses.plan(peers, router, trio.current_time())
         for node in sorted({*self._further_addresses.nodes_needing_password} - {*reported}):
             log.warning(
-                "a node is unreachable, and dialling its public address needs a password; create the Secret "
-                "weave-password, and restart the weave pods",
+                "a node is unreachable, and dialling its public address needs encryption; remove --no-password "
+                "from EXTRA_ARGS, and restart the weave pods",
                 extra=fields(node=node),
             )
         return targets

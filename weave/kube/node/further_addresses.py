@@ -4,7 +4,7 @@ The preferred address of a node is always dialled. The further addresses are dia
 unconnected, and then the one that connects is kept. Otherwise a link could move from the LAN to a public address, and
 `weave check` would report each address that a firewall blocks.
 
-Without a password, the mesh and its tunnels are open to anyone on the path. So a global address then is not dialled.
+With `--no-password`, pod traffic is open to anyone on the path. So a global address then is not dialled.
 """
 
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ class FurtherAddressPlanner:
     def __init__(self) -> None:
         self._unconnected_since: dict[str, float] = {}
         self.nodes_needing_password: list[str] = []
-        """The unconnected nodes with an address that is not dialled, because the router has no password."""
+        """The unconnected nodes with an address that is not dialled, because the router does not encrypt."""
 
     @property
     def has_unconnected_nodes(self) -> bool:

@@ -136,10 +136,6 @@ class NodeOptions:
     secret_file: Path | None
     """The mounted key of a Secret with the password; the file may be missing, unless `requires_secret` is set."""
     requires_secret: bool
-    weave_net_secret_dir: Path
-    """The mount of Weave Net's Secret `weave-passwd`; it has no keys if the Secret does not exist."""
-    has_password_option: bool
-    """A variable or a router argument sets a password, or turns encryption off."""
     cni_source: Path
     cni_reference_source: Path
     cni_bin: Path
@@ -276,13 +272,6 @@ def build_parser() -> argparse.ArgumentParser:
     add("--secret-file", type=Path, metavar="FILE", help="file whose whole content is the password, if the file exists")
     add("--require-secret", action="store_true", help="do not start the router if the --secret-file is missing")
     add(
-        "--weave-net-secret",
-        type=Path,
-        default=Path("/etc/weave/weave-passwd"),
-        metavar="DIR",
-        help="mount of Weave Net's Secret; if it has a key, a new cluster needs a password (default: %(default)s)",
-    )
-    add(
         "--cni-source",
         type=Path,
         default=Path(DEFAULT_CNI_SOURCE),
@@ -348,9 +337,6 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         second_password_file=args.accept_file,
         secret_file=args.secret_file,
         requires_secret=args.require_secret,
-        weave_net_secret_dir=args.weave_net_secret,
-        has_password_option="WEAVE_PASSWORD" in environ
-        or any(argument.partition("=")[0] in ("--password-file", "--no-password") for argument in extra_arguments),
         cni_source=args.cni_source,
         cni_reference_source=args.cni_reference_source,
         cni_bin=args.cni_bin,

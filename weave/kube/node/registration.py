@@ -81,7 +81,6 @@ class NodeRegistration:
         self._client = client
         self._record_store = registry
         self._stored_membership = _saved_membership(options)
-        self._lost_encryption_error = lost_encryption_error(options)
         self._peer_name = ""
         self._is_registered = False
         self._started_at = trio.current_time()
@@ -119,9 +118,7 @@ class NodeRegistration:
                 self._is_registered,
                 trio.current_time() - self._started_at,
                 secrets.token_hex(8),
-                self._options.pod_range_conflict_error
-                or self._lost_encryption_error
-                or describe_node_ip_in_range(nodes, self._options.pod_ranges),
+                self._options.pod_range_conflict_error or describe_node_ip_in_range(nodes, self._options.pod_ranges),
                 self._first_start_error,
             )
         )
@@ -234,19 +231,6 @@ class NodeRegistration:
         if message != self._logged_wait_reason:
             self._logged_wait_reason = message
             log.warning("cannot start the router yet", extra=fields(reason=message))
-
-
-def lost_encryption_error(options: NodeOptions) -> str:
-    """Return an error and its fix if Weave Net had a password, and the router would have none; otherwise empty."""
-    has_secret = options.secret_file is not None and options.secret_file.exists()
-    old_keys = options.weave_net_secret_dir.glob("[!.]*")  # the kubelet's own entries start with two dots
-    if has_secret or options.has_password_option or not any(old_keys):
-        return ""
-    return (
-        "this cluster has Weave Net's Secret weave-passwd, but weave has no password, so pod traffic would no longer "
-        "be encrypted; copy the password to the key `password` of the Secret weave-password (see "
-        "docs/from-weave-net.md), or add --no-password to EXTRA_ARGS (Helm: extraArgs)"
-    )
 
 
 def _saved_membership(options: NodeOptions) -> SavedMembership:

@@ -1,6 +1,6 @@
 """Removes the encrypted links that a previous router process left in the kernel.
 
-This module is separate from `weave.net.crypt.service`, so that a router without a password can clean up without
+This module is separate from `weave.net.crypt.service`, so that a router without encryption can clean up without
 importing the code for encrypted links.
 """
 

@@ -8,7 +8,7 @@
     forward  drop packets from or to weave-wg
 
 FDB entries and IPsec policies normally keep VXLAN in the tunnels. The table prevents leaks while they change, and after
-another process has flushed them. The table exists while a password is set, and stays when the router exits.
+another process has flushed them. The table exists while encryption is on, and stays when the router exits.
 """
 
 from collections.abc import Iterable
@@ -19,6 +19,8 @@ from weave.net.model import WIREGUARD_DEVICE as WIREGUARD
 from weave.nft.hooks import LINKS
 from weave.nft.table import NftSet, Table, base_chain
 
+PLAIN_SET = "plain"
+"""The prefix of the sets with the destinations of plain VXLAN; the IP version follows."""
 _FAMILIES = ((4, "ip"), (6, "ip6"))
 _ICMPV6 = 58
 """A number, because `nft` looks up names in /etc/protocols, which a container image may lack."""
@@ -34,7 +36,7 @@ def encryption_filter_table(plain: Iterable[IPAddress], esp: Iterable[IPAddress]
             f"type ipv{version}_addr;",
             frozenset(str(ip) for ip in addresses if ip.version == version),
         )
-        for name, addresses in (("plain", frozenset(plain) - protected), ("esp", protected))
+        for name, addresses in ((PLAIN_SET, frozenset(plain) - protected), ("esp", protected))
         for version in (4, 6)
     ]
     vxlan = f"udp dport {port}"
@@ -56,7 +58,7 @@ def _output_rules(vxlan: str) -> Iterable[str]:
     for version, ip in _FAMILIES:
         yield _accept_rule(f"{ip} daddr @esp{version} {vxlan} rt ipsec exists", f"ESP over IPv{version}")
         yield _drop_rule(f"{ip} daddr @esp{version} {vxlan}", f"ESP missing over IPv{version}")
-        yield _accept_rule(f"{ip} daddr @plain{version} {vxlan}", f"trusted IPv{version} peers")
+        yield _accept_rule(f"{ip} daddr @{PLAIN_SET}{version} {vxlan}", f"trusted IPv{version} peers")
     yield _drop_rule(f'oifname != "lo" ip6 daddr {INNER_NETWORK}', "inner addresses outside WireGuard")
     yield _drop_rule(vxlan, "VXLAN in the clear")
 

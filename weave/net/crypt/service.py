@@ -38,10 +38,10 @@ from weave.net.crypt.effects import (
 )
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import UnderlayAddressPair
-from weave.net.crypt.keys import key_exchange_psk, wireguard_key_pair
+from weave.net.crypt.keys import INNER_NETWORK, key_exchange_psk, wireguard_key_pair
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.crypt.probe_sockets import ProbeSockets, source_address_for
-from weave.net.crypt.ruleset import encryption_filter_table
+from weave.net.crypt.ruleset import PLAIN_SET, encryption_filter_table
 from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec, dispatch_xfrm_events, open_xfrm_monitor
 from weave.net.ipsec.plan import AssociationId, desired_policies
@@ -72,6 +72,8 @@ class CryptConfig:
     ability: KernelCapabilities
     vteps_in_use: frozenset[IPAddress] = frozenset()
     """The VTEPs in the previous router process's FDB entries. Their tunnels stay in use while they are probed."""
+    adopts_plain_links: bool = False
+    """The previous router process's plain VXLAN stays allowed until the first call of `SecureLinks.reconcile`."""
 
     @property
     def wireguard_port(self) -> int:
@@ -125,7 +127,8 @@ class SecureLinks:
             entropy=secrets.token_bytes,
             now=trio.current_time(),
         )
-        self._trusted_addresses: frozenset[IPAddress] = frozenset()
+        self.adopted_plain_vteps = self._read_plain_vteps() if config.adopts_plain_links else frozenset()
+        self._trusted_addresses = self.adopted_plain_vteps
         self._wakeup = trio.Event()
         self._wireguard_reconciler = Reconciler(
             "wireguard",
@@ -385,6 +388,16 @@ class SecureLinks:
         return AdoptedTunnels(
             frozenset(self._adopted_inner_ip_by_key), self._read_adopted_ipsec_pairs(), self._config.vteps_in_use
         )
+
+    def _read_plain_vteps(self) -> frozenset[IPAddress]:
+        """Return the VTEPs to which the previous router process sent plain VXLAN."""
+        in_use = frozenset(vtep for vtep in self._config.vteps_in_use if vtep not in INNER_NETWORK)
+        kernel = self._vxlan_filter_table.nft_client
+        if kernel.table_schema(LINKS) is None:
+            return in_use - self._core.ipsec_addresses()
+        return in_use & {
+            ip_address(key) for version in (4, 6) for key in kernel.element_keys(LINKS, f"{PLAIN_SET}{version}")
+        }
 
     def _read_adopted_ipsec_pairs(self) -> dict[UnderlayAddressPair, int]:
         if self._ipsec is None:

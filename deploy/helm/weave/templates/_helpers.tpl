@@ -116,7 +116,8 @@ it has all capabilities of the proxy's container. */}}
 
 {{/* Not empty if the sleeve runs in its own DaemonSet. */}}
 {{- define "weave.hasSleeveDaemonSet" -}}
-{{ if and .Values.encryption.existingSecret .Values.encryption.sleeveDaemonSet }}true{{ end }}
+{{- $wanted := .Values.encryption.sleeveDaemonSet -}}
+{{ if ternary $wanted .Values.encryption.existingSecret (kindIs "bool" $wanted) }}true{{ end }}
 {{- end }}
 
 {{/* Not empty if a CRD is to be rendered: it is missing, or belongs to this release. The arguments are the root, and the

@@ -92,9 +92,6 @@ spec:
             - {name: run, mountPath: /run/weave}
             - {name: netns, mountPath: /run/netns, mountPropagation: HostToContainer}
             - {name: secret, mountPath: /etc/weave/secret, readOnly: true}
-            {{- if not .Values.encryption.existingSecret }}
-            - {name: weave-net-secret, mountPath: /etc/weave/weave-passwd, readOnly: true}
-            {{- end }}
             - {name: options, mountPath: /etc/weave/options, readOnly: true}
             {{- if $policy }}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
@@ -186,7 +183,3 @@ spec:
         - {name: options, configMap: {name: weave-net-options}}
         - name: secret # the keys `password` and, during a password rotation, `accept`
           secret: {secretName: {{ quote $secret }}, optional: {{ empty .Values.encryption.existingSecret }}, defaultMode: 0400}
-        {{- if not .Values.encryption.existingSecret }}
-        - name: weave-net-secret # if Weave Net had a password, a new cluster does not start unencrypted
-          secret: {secretName: weave-passwd, optional: true, defaultMode: 0400}
-        {{- end }}

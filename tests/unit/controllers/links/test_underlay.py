@@ -30,7 +30,7 @@ def peer(**changes):
         "nickname": "h2",
         "control_connection_address": THERE,
         "advertised_addresses": (THERE,),
-        "has_password": True,
+        "encrypts": True,
         "trusts_local_host": True,
         "trusted_subnets": (LAN,),
         "supports_sleeve": True,
@@ -52,9 +52,9 @@ def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
         (decide(peer(), trusted=()), MODE_SLEEVE, "not in --trusted-subnets of this host"),
         (decide(peer(), trusted=(ELSEWHERE,)), MODE_SLEEVE, "not in --trusted-subnets of this host"),
         (decide(peer(trusts_local_host=False)), MODE_SLEEVE, "of that peer"),
-        (decide(peer(has_password=False), encrypts=False, trusted=()), MODE_VXLAN, "no password"),
-        (decide(peer(has_password=True, trusts_local_host=False), encrypts=False), MODE_SLEEVE, "of that peer"),
-        (decide(peer(has_password=False), encrypts=True, trusted=()), MODE_SLEEVE, "of this host"),
+        (decide(peer(encrypts=False), encrypts=False, trusted=()), MODE_VXLAN, "encryption is off"),
+        (decide(peer(encrypts=True, trusts_local_host=False), encrypts=False), MODE_SLEEVE, "of that peer"),
+        (decide(peer(encrypts=False), encrypts=True, trusted=()), MODE_SLEEVE, "of this host"),
         (
             decide(peer(control_connection_address=None, trusts_local_host=None, verified_address=THERE)),
             MODE_VXLAN,
@@ -117,7 +117,7 @@ def test_where_an_end_has_no_sleeve_nothing_is_sent(case, says):
         ),
         (
             decide(
-                peer(has_password=False),
+                peer(encrypts=False),
                 encrypts=False,
                 ability=LocalLinkCapabilities(supports_sleeve=True, allows_vxlan=False),
             ),
@@ -187,7 +187,7 @@ def test_the_sleeve_gets_no_address_with_an_unknown_port(outbound, expected):
 @pytest.mark.parametrize(("last", "vtep"), [("203.0.113.2", "203.0.113.2"), ("203.0.113.9", "192.0.2.2")])
 def test_a_disconnected_peer_keeps_its_vtep_while_it_advertises_that_address(last, vtep):
     multihomed = peer(
-        has_password=False,
+        encrypts=False,
         control_connection_address=None,
         advertised_addresses=(THERE, ip_address("203.0.113.2")),
         last_connection_address=ip_address(last),
@@ -202,11 +202,11 @@ def test_a_disconnected_peer_keeps_its_vtep_while_it_advertises_that_address(las
         pytest.param(False, {"control_connection_address": None}, {SECOND_IP}, id="not connected"),
         pytest.param(False, {"control_connection_address": ELSEWHERE[1]}, set(), id="behind NAT"),
         pytest.param(False, {"allows_vxlan": False}, set(), id="sleeve"),
-        pytest.param(False, {"has_password": True}, set(), id="remote password"),
+        pytest.param(False, {"encrypts": True}, set(), id="remote password"),
         pytest.param(True, {}, set(), id="local password"),
     ],
 )
 def test_alternate_vxlan_sources_of_a_multihomed_peer(encrypts, changes, sources):
     advertised = (THERE, SECOND_IP, ip_address("2001:db8::2"))
-    multihomed = peer(**{"has_password": False, "advertised_addresses": advertised, **changes})
+    multihomed = peer(**{"encrypts": False, "advertised_addresses": advertised, **changes})
     assert alternate_vxlan_sources(multihomed, decide(multihomed, encrypts=encrypts), encrypts=encrypts) == sources
