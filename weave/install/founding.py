@@ -25,7 +25,7 @@ FIRST_LAUNCH = RUNTIME / "first-launch"
 """The wrapper script creates this file during the first `weave launch`."""
 PLACEHOLDER_PASSWORD = {"WEAVE_PASSWORD": "placeholder"}
 """Replaces a password file that is not written yet."""
-_EXEMPT_OPTIONS = ("--password", "--password-file", NO_PASSWORD_OPTION, "--members-file", "--expect-agent", "--wipe")
+_EXEMPT_OPTIONS = ("--password", "--password-file", NO_PASSWORD_OPTION, "--members-file", "--wipe")
 """With one of these options, the router needs no default password."""
 
 
