@@ -10,7 +10,6 @@ const COPIED_MS = 1500;
 const SEVERITIES = {
   broken: ["bad", "Problem"],
   doubt: ["warn", "Warning"],
-  repaired: ["ok", "Repaired"],
   note: ["quiet", "Note"],
 };
 let copied = "";

@@ -63,7 +63,7 @@ class FakeVips:
                 "Holder": "",
                 "Hosts": [
                     {"NickName": "n1", "State": state, "Reason": reason, "Code": code},
-                    {"NickName": "n2", "State": "unreachable", "Reason": ""},
+                    {"NickName": "n2", "State": "unreachable", "Reason": "", "Code": ""},
                 ],
             }
             for address, state, reason, code in (
