@@ -1,15 +1,19 @@
 """Run shell scripts as root on other hosts, with the operator's `ssh` and its configuration.
 
-Each host gets one login, which all steps share. Agents and ports are never forwarded. Arguments are quoted for the
-remote login shell. Secrets travel only on standard input, so they appear in no process list.
+Each host gets one login, which all steps share. That ssh has the operator's standard error, so its banners and errors
+appear at once. Agents and ports are never forwarded. Arguments are quoted for the remote login shell. Secrets travel
+only on standard input, so they appear in no process list.
 """
 
+import ctypes
 import json
 import os
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -32,9 +36,12 @@ MAX_PASSWORD_BYTES = 1024
 SSH_FAILED = 255
 """The exit status of ssh's own failures."""
 _OPTIONS = (
-    *("-a", "-x", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oControlMaster=auto", "-oControlPersist=600"),
+    *("-a", "-x", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oControlMaster=no", "-oControlPersist=no"),
     *("-oConnectTimeout=20", "-oServerAliveInterval=15"),
 )
+"""With `ControlPersist`, ssh would discard the messages of a jump host or a `ProxyCommand`."""
+_LOGIN_POLL_S = 0.01
+_PR_SET_PDEATHSIG = 1
 _PREAMBLE = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin:/snap/bin; cd /; "
 _MARKER = "weave: output of the step"
 """Separates a script's output from whatever the login shell's startup files print."""
@@ -59,11 +66,12 @@ class Host:
         self._control_path = control_path
         self._sudo: tuple[str, ...] = ()
         self._password_line = b""
+        self._master: subprocess.Popen[bytes] | None = None
 
     def say(self, text: str) -> None:
         """Print each line of a text after the host's name. The text may be the host's, so it cannot move the cursor."""
         for line in filter(str.strip, text.splitlines()):
-            click.echo(f"{self.name}: {''.join(char if char.isprintable() else ' ' for char in line)}")
+            click.echo(f"{self.name}: {blank_control_characters(line)}")
 
     def read_hostname(self) -> str:
         """Return the `HostName` that the ssh configuration has for this destination."""
@@ -75,6 +83,7 @@ class Host:
         script = (
             'if [ "$(id -u)" = 0 ]; then echo root; elif sudo -kn sh -c :; then echo sudo; else command -v sudo; fi'
         )
+        self._start_master()
         result = self.run("log in", script)
         access = result.stdout.strip()
         if not access:
@@ -94,7 +103,10 @@ class Host:
         """Run a script with `sh -e`. Raise `EnvironmentFailure` only if ssh fails. `step` is an imperative."""
         command = _remote_command(self._sudo, f"echo {_MARKER}; {script}", arguments)
         result = self._run_ssh(step, [*self._ssh_argv("-T"), command], self._password_line + stdin, timeout_s)
-        return Result(result.status, result.stdout.partition(f"{_MARKER}\n")[2], result.stderr)
+        _, marker, output = result.stdout.partition(f"{_MARKER}\n")
+        if not marker and not self._sudo:  # the server has run something else, such as `nologin`
+            self.require_success(step, Result(result.status or 1, result.stdout, result.stderr))
+        return Result(result.status, output, result.stderr)
 
     def read(self, step: str, script: str, *arguments: str) -> str:
         """Run a script that must succeed, and return its output."""
@@ -145,13 +157,51 @@ class Host:
                 cat.kill()
         return status
 
+    @contextmanager
+    def stream(self, script: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+        """Run a script without a timeout. The caller reads its output; its errors go to standard error."""
+        command = _remote_command(self._sudo, f"echo {_MARKER}; {script}", arguments)
+        argv = [*self._ssh_argv("-T"), command]
+        with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as ssh:
+            assert ssh.stdin is not None
+            assert ssh.stdout is not None
+            try:
+                with ssh.stdin:
+                    ssh.stdin.write(self._password_line)
+                for line in ssh.stdout:
+                    if line.endswith(f"{_MARKER}\n".encode()):
+                        break
+                yield ssh
+            finally:
+                ssh.terminate()
+
     def close(self) -> None:
         """End the shared connection."""
-        if self._control_path.exists():
+        if self._master is None:
+            return
+        self._master.terminate()
+        self._master.wait(STEP_TIMEOUT_S)
+        if self._control_path.exists():  # `ssh` is a wrapper, whose child has not got the signal
             subprocess.run(self._ssh_argv("-Oexit"), capture_output=True, timeout=STEP_TIMEOUT_S, check=False)
 
-    def _ssh_argv(self, option: str) -> list[str]:
-        return ["ssh", option, *_OPTIONS, "-S", str(self._control_path), "--", self.name]
+    def _start_master(self) -> None:
+        """Open the shared connection. ssh creates its socket once the server has accepted the login."""
+        self._master = subprocess.Popen(
+            self._ssh_argv("-N", "-oControlMaster=yes"),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            preexec_fn=_tie_to_parent,  # noqa: PLW1509  # logins precede all threads
+        )
+        deadline = time.monotonic() + STEP_TIMEOUT_S
+        while self._master.poll() is None and not self._control_path.exists():
+            if time.monotonic() >= deadline:
+                raise EnvironmentFailure(f"{self.name}: cannot log in within {STEP_TIMEOUT_S:.0f} s")
+            time.sleep(_LOGIN_POLL_S)
+        if self._master.returncode:
+            raise EnvironmentFailure(f"{self.name}: cannot log in: ssh has failed, see its message above")
+
+    def _ssh_argv(self, *options: str) -> list[str]:
+        return ["ssh", *options, *_OPTIONS, "-S", str(self._control_path), "--", self.name]
 
     def _run_ssh(self, step: str, argv: Sequence[str], stdin: bytes = b"", timeout_s: float = STEP_TIMEOUT_S) -> Result:
         try:
@@ -159,7 +209,20 @@ class Host:
         except subprocess.TimeoutExpired as exc:
             raise EnvironmentFailure(f"{self.name}: cannot {step}: no result within {timeout_s:.0f} s") from exc
         result = Result(done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
-        return self.require_success(step, result) if result.status == SSH_FAILED else result
+        if result.status == SSH_FAILED:  # the partial output of a step may have secrets
+            self.require_success(step, Result(result.status, result.stdout.partition(_MARKER)[0], result.stderr))
+        return result
+
+
+def blank_control_characters(text: str) -> str:
+    """Return a host's text in a form that cannot move the cursor."""
+    return "".join(char if char.isprintable() else " " for char in text)
+
+
+def _tie_to_parent() -> None:
+    """End with weave, but not at Ctrl-C, after which weave still needs the connection to release its locks."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 def _remote_command(sudo: Sequence[str], script: str, arguments: Sequence[str]) -> str:
@@ -172,16 +235,26 @@ def _last_line(result: Result) -> str:
 
 
 @contextmanager
-def connect(names: Sequence[str], *, asks_for_password: bool = True) -> Iterator[list[Host]]:
+def connect(
+    names: Sequence[str], *, asks_for_password: bool = True, omits_unreachable: bool = False
+) -> Iterator[list[Host]]:
     """Log in to all hosts, and become root there. Ask once for the password of all hosts whose `sudo` needs one."""
     if shutil.which("ssh") is None:
         raise EnvironmentFailure("ssh is not installed; install OpenSSH's client (Debian: apt install openssh-client)")
     with ExitStack() as stack:
         directory = stack.enter_context(TemporaryDirectory(prefix="weave-", dir="/tmp"))  # a socket's path is short
-        hosts = [Host(name, Path(directory, str(number))) for number, name in enumerate(names)]
-        for host in hosts:
+        hosts, sudo_hosts = [], []
+        for host in [Host(name, Path(directory, str(number))) for number, name in enumerate(names)]:
             stack.callback(host.close)
-        sudo_hosts = [host for host in hosts if host.log_in()]
+            try:
+                if host.log_in():
+                    sudo_hosts.append(host)
+            except EnvironmentFailure as exc:
+                if not omits_unreachable:
+                    raise
+                click.echo(exc, err=True)
+            else:
+                hosts.append(host)
         if sudo_hosts and asks_for_password:
             _authenticate(sudo_hosts)
         yield hosts

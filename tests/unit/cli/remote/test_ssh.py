@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.cli.remote.conftest import NEEDS_HOSTS, PASSWORD, World
+from tests.unit.cli.remote.conftest import NEEDS_HOSTS, PASSWORD, World, write
 from weave.cli.remote import ssh
 from weave.errors import EnvironmentFailure, LocalError
 
@@ -66,3 +66,22 @@ def test_a_failure_names_the_host_and_the_step_without_escape_sequences(world: W
 def test_an_option_is_not_a_destination(name: str) -> None:
     with pytest.raises(LocalError, match="is not an ssh destination"), ssh.connect([name]):
         pass
+
+
+@pytest.mark.parametrize(
+    ("sshd_setting", "ssh_setting", "message"),
+    [
+        ("ForceCommand echo Use the account admin.; exit 142", "", "Use the account admin."),
+        ("Banner /etc/hostname", "LogLevel INFO", "host-with-banner"),
+        ("", "ProxyCommand sh -c 'echo the proxy refuses >&2'", "the proxy refuses"),
+    ],
+)
+def test_the_messages_of_ssh_reach_the_operator(
+    world: World, capfd, sshd_setting: str, ssh_setting: str, message: str
+) -> None:
+    root = world.add_host("a")
+    write(root / "etc/hostname", "host-with-banner")
+    write(root / "etc/sshd_config", (root / "etc/sshd_config").read_text() + sshd_setting)
+    write(world.ssh_config, f"{ssh_setting}\n{world.ssh_config.read_text()}")
+    with ssh.connect(["a"], omits_unreachable=True):
+        assert message in "".join(capfd.readouterr())
