@@ -69,6 +69,7 @@ demo:            ## run three hosts on this machine (no root needed)
 
 setup:           ## create .venv and install what all tests and lint need
 	@scripts/setup.sh test-all
+	@scripts/conda.sh build/compose docker-compose=5.5.1
 
 setup-check:
 	@scripts/setup.sh check

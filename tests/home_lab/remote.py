@@ -53,7 +53,7 @@ mount --rbind /dev "$2/root/dev"
 cd "$2/root"; shift 2; exec chroot . "$@"
 """
 OPERATOR_SHELL = f"""
-set -e; export HOME="$0"; cd; PATH={shlex.quote(str(PROJECT / ".venv/bin"))}:$PATH
+set -e; export HOME="$0"; unset XDG_STATE_HOME; cd; PATH={shlex.quote(str(PROJECT / ".venv/bin"))}:$PATH
 weave() {{ echo "$ weave $*"; echo {shlex.quote(SUDO_PASSWORD)} | command weave "$@"; }}
 """
 """Without a terminal, weave reads the password of sudo from its standard input."""

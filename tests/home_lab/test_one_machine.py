@@ -15,7 +15,7 @@ import pytest
 from tests.home_lab.deployment import ALBUM, EXAMPLE, HOSTS, PROXY_HOSTS, in_parallel
 from tests.home_lab.operator import LIST_SLEEVES, Operator
 from tests.home_lab.public_dns import DOMAIN
-from tests.home_lab.remote import LAPTOP, SUDO_PASSWORD, SUDO_USER, RemoteLab, build_previous_release
+from tests.home_lab.remote import LAPTOP, SSH_CONFIG, SUDO_PASSWORD, SUDO_USER, RemoteLab, build_previous_release
 from tests.home_lab.traffic import (
     CONNECTIONS,
     FAILED,
@@ -190,6 +190,20 @@ def test_a_rejected_site_fails_only_its_own_project(lab: RemoteLab) -> None:
     assert "`weave check` reports other problems" in compose(lab, "photos", "up")
 
 
+def test_a_host_behind_nat_is_deployed_through_the_vps_alone(lab: RemoteLab) -> None:
+    lab.operate("ssh vps weave expose")
+    address = lab.hosts["office1"].succeed("weave expose").split()[0].partition("/")[0]
+    config = f"Host office1\n HostName {address}\n Port 22\n ProxyJump vps\n{SSH_CONFIG}"
+    lab.underlay.succeed(LAPTOP, "cat > /etc/ssh/ssh_config", config)
+    try:
+        compose(lab, "feeds", "down")
+        assert "office1: create reader" in compose(lab, "feeds", "up")
+    finally:
+        lab.underlay.succeed(LAPTOP, "cat > /etc/ssh/ssh_config", SSH_CONFIG)
+        for name in ("vps", "office1"):
+            lab.hosts[name].succeed("weave hide")
+
+
 def test_a_secret_reaches_only_the_host_of_its_service(lab: RemoteLab) -> None:
     start_tool = f"cd '{BY_HAND}'; docker compose -f compose.yaml -f - up -d tool"
     lab.hosts["home2"].succeed(start_tool, f"services: {{{TOOL}}}")
@@ -218,6 +232,7 @@ def test_the_current_release_deploys_the_example_from_scratch(lab: RemoteLab) ->
     lab.deploy("Remove everything")
     for host in lab.hosts.values():
         host.succeed("rm -rf /srv/weave/*")
+    lab.operate("rm -r .local/state/weave")
     lab.restore_projects()
     lab.deploy("Connect the hosts", *DEPLOYMENT)
     assert ALBUM in read_page(lab, "internet", f"{LOGIN} {PHOTOS_URL}")
@@ -226,6 +241,8 @@ def test_the_current_release_deploys_the_example_from_scratch(lab: RemoteLab) ->
 
 def test_one_proxy_replaces_the_two(lab: RemoteLab) -> None:
     compose(lab, "edge", "down")
-    lab.hosts["home1"].succeed("rm -r /srv/weave/edge")
+    for name in PROXY_HOSTS:
+        lab.hosts[name].succeed("rm -r /srv/weave/edge")
+    lab.operate("rm .local/state/weave/compose/edge-*")
     lab.deploy("One proxy, without a DNS API")
     assert ALBUM in read_page(lab, "internet", f"{LOGIN} {PHOTOS_URL}")

@@ -95,6 +95,7 @@ def shell_variables(hosts: DockerHosts, host: str) -> dict[str, str]:
         **{name: value for name, value in environment.items() if name.startswith("WEAVE_")},
         "PATH": f"{operator_home(hosts)}/bin:{environment['PATH']}",
         "HOME": str(home),
+        "XDG_STATE_HOME": str(home),
         "DOCKER_HOST": f"unix://{home}/docker.sock",
     }
 

@@ -14,12 +14,13 @@ from typing import Any
 
 import pytest
 
-from tests.programs import UNPACKED, package_file, program
+from tests.programs import PROJECT, UNPACKED, package_file, program
 from weave.lab.userns import is_privileged
 
 COMPOSE = UNPACKED / "trixie+compose/usr/libexec/docker/cli-plugins/docker-compose"
+COMPOSE_5 = PROJECT / "build/compose/bin/docker-compose"
 NEEDS_COMPOSE = [pytest.mark.slow, pytest.mark.needs("ssh")]
-"""`make setup` provides Compose 2 together with ssh."""
+"""`make setup` provides Compose 2 and 5 together with ssh."""
 NEEDS_HOSTS = [
     pytest.mark.slow,
     pytest.mark.needs("ssh", "ssh-keygen", "/usr/sbin/sshd", "sudo", "openssl", "mount"),
@@ -32,6 +33,7 @@ USERS = {"root": 0, "sshd": 900, "anna": 1001, "bob": 1002, "eve": 1003}
 INITIAL_STATE = {
     **dict.fromkeys(("version", "network", "install_error", "up_error", "has_router_container"), ""),
     **dict.fromkeys(("failing_versions", "containers", "networks", "weave_networks", "findings"), ()),
+    **dict.fromkeys(("volumes", "missing_images"), ()),
 }
 
 
@@ -40,6 +42,11 @@ def write(path: Path, text: str, mode: int = 0o644) -> Path:
     path.write_text(text)
     path.chmod(mode)
     return path
+
+
+def install_compose(tmp_path: Path, compose: Path) -> None:
+    """Choose the operator's Compose."""
+    write(tmp_path / "bin/docker", f'#!/bin/sh\nshift; exec {compose} "$@"\n', 0o755)
 
 
 def path_on_host(path: Path) -> str:
@@ -142,8 +149,9 @@ class World:
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the operator's working directory. `docker compose` is the real Compose."""
-    write(tmp_path / "bin/docker", f'#!/bin/sh\nshift; exec {COMPOSE} "$@"\n', 0o755)
+    install_compose(tmp_path, COMPOSE)
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     (directory := tmp_path / "the operator's $hop").mkdir()
     monkeypatch.chdir(directory)
     return directory

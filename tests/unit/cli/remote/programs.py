@@ -9,11 +9,13 @@ import os
 import subprocess
 import sys
 import time
+import uuid
 from pathlib import Path
 
 WORLD = Path("/run/world")
 HOST = Path("/etc/hostname").read_text().strip() if __name__ == "__main__" else ""
 PROJECT, SERVICE = "com.docker.compose.project", "com.docker.compose.service"
+HASH = "com.docker.compose.config-hash"
 
 
 def read_states():
@@ -62,7 +64,8 @@ def weave(states, own, *arguments):
         case ("network", "ls", "--json"):
             return own["weave_networks"]
         case ("check", *_):
-            log(" ".join(("weave", *arguments)))
+            if arguments != ("check", "--json"):
+                log(" ".join(("weave", *arguments)))
             print(json.dumps({"Findings": own["findings"], "Verdict": {"Text": "the verdict"}}))
             sys.exit(bool(own["findings"]))
     raise NotImplementedError(arguments)
@@ -100,7 +103,8 @@ def install(states, own, *arguments):
     update(version=version, network=network)
 
 
-def inspect_container(model, name, directory):
+def inspect_container(model, name, directory, file):
+    """Return the row of a new container. Its label `state` overrides its state."""
     service = model["services"][name]
     mounts = [
         {"Type": mount["type"], "Destination": mount["target"], "RW": not mount.get("read_only")}
@@ -111,54 +115,118 @@ def inspect_container(model, name, directory):
         )
         for mount in service.get("volumes", ())
     ]
-    labels = {PROJECT: model["name"], SERVICE: name, f"{PROJECT}.working_dir": directory}
-    state = {"Status": "running", "ExitCode": 0} | json.loads(service.get("labels", {}).get("state", "{}"))
-    digest = hashlib.sha256(json.dumps([HOST, service]).encode()).hexdigest()  # as Compose, without secrets' files
-    return {"Id": digest, "Config": {"Labels": labels}, "Mounts": mounts, "State": state}
+    labels = {
+        PROJECT: model["name"],
+        SERVICE: name,
+        f"{PROJECT}.working_dir": directory,
+        f"{PROJECT}.config_files": file,
+        HASH: hash_service(service),
+    }
+    state = {"Status": "running", "ExitCode": 0, "StartedAt": "2020-01-01T00:00:00.123456789Z"}
+    return {
+        "Id": uuid.uuid4().hex,
+        "Name": f"/{model['name']}-{name}-1",
+        "Image": f"id-of-{service['image']}",
+        "Config": {"Labels": labels, "Image": service["image"]},
+        "HostConfig": {},
+        "Mounts": mounts,
+        "RestartCount": 0,
+        "State": state | json.loads(service.get("labels", {}).get("state", "{}")),
+    }
 
 
-def compose_up(own, options):
-    def load(*more):
-        return json.loads(subprocess.check_output(["/usr/local/compose", *options, *more, "config", "--format=json"]))
+def hash_service(service):
+    return hashlib.sha256(json.dumps(service).encode()).hexdigest()  # as Compose, without the secrets' files
 
-    model, defined = load(), load("--profile=*")["services"]
-    log(f"up {' '.join(model['services'])}")
+
+def service_of(row):
+    return row["Config"]["Labels"][SERVICE]
+
+
+def load_model(options):
+    return json.loads(subprocess.check_output(["/usr/local/compose", *options, "config", "--format=json"]))
+
+
+def compose_up(own, options, services, is_forced):
+    model = load_model(options)
+    log(f"up {' '.join(services)}")
+    while (WORLD / HOST / "slow").exists():
+        print("starting", flush=True)
+        time.sleep(0.05)
     if own["up_error"]:
         sys.exit(own["up_error"])
-    directory = options[options.index("--project-directory") + 1]
-    kept = [row for row in own["containers"] if row["Config"]["Labels"][SERVICE] in defined.keys() - model["services"]]
+    directory, file = (options[options.index(option) + 1] for option in ("--project-directory", "--file"))
+    rows = {service_of(row): row for row in own["containers"]}
+    volumes = set(own["volumes"])
+    for name in services:
+        row = inspect_container(model, name, directory, file)
+        if is_forced or name not in rows or rows[name]["Config"]["Labels"].get(HASH) != row["Config"]["Labels"][HASH]:
+            rows[name] = row
+        for mount in row["Mounts"]:
+            if "Name" in mount:
+                volumes.add(mount["Name"])
+            elif mount["Source"].startswith(("/srv/", "/home/")) and not Path(mount["Source"]).exists():
+                Path(mount["Source"]).mkdir(parents=True)
     created = [
         {"Name": network["name"], "Driver": network.get("driver", "bridge"), "Internal": False}
         for network in model.get("networks", {}).values()
         if not network.get("external")
     ]
-    containers = [inspect_container(model, name, directory) for name in model["services"]]
-    update(containers=kept + containers, networks=own["networks"] + created)
+    update(containers=list(rows.values()), networks=own["networks"] + created, volumes=sorted(volumes))
+
+
+def compose(own, arguments):
+    match arguments[8:]:
+        case ("config", "--hash", "*"):
+            services = load_model(arguments[:8])["services"]
+            return "\n".join(f"{name} {hash_service(service)}" for name, service in services.items())
+        case ("up", *rest):
+            return compose_up(own, arguments[:8], rest[rest.index("--") + 1 :], "--force-recreate" in rest)
+        case ("pull", "--quiet", "--", *services):
+            log(f"pull {' '.join(services)}")
+            sys.exit("no such image")
+        case ("stop", "--", *services):
+            load_model(arguments[:8])
+            return log(f"stop {' '.join(services)}")
+        case ("rm", "--force", "--", *services):
+            return update(containers=[row for row in own["containers"] if service_of(row) not in services])
+    print(json.dumps({"arguments": arguments, "stdin": "a terminal" if sys.stdin.isatty() else sys.stdin.read()}))
+    sys.exit(7)
 
 
 def docker(_states, own, *arguments):
     match arguments:
+        case ("ps", *_, "--format", _):
+            return "\n".join(row["Config"]["Labels"][f"{PROJECT}.working_dir"] for row in own["containers"])
         case ("ps", *_):
             return "\n".join(row["Id"] for row in own["containers"])
         case ("container", "inspect", "weave"):
             sys.exit(not own["has_router_container"])
         case ("container", "inspect", *_):
             return own["containers"]
+        case ("image", "inspect", "--", name):
+            return [] if name in own["missing_images"] else [{"Id": f"id-of-{name}"}]
+        case ("volume", "ls", "-q"):
+            return "\n".join(own["volumes"])
+        case ("volume", "inspect", *_, name):
+            return "/etc" if name in own["volumes"] else sys.exit(1)
         case ("network", "inspect", *_):
             return own["networks"]
         case ("network", "create", *_, name):
             log(" ".join(arguments))
             return update(networks=[*own["networks"], {"Name": name, "Driver": "weave", "Internal": False}])
-        case ("network", "ls", "-q") | ("compose", "version"):
+        case ("network", "prune", *_):
+            return update(networks=[])
+        case ("network", "ls", "-q") | ("compose", "version") | ("wait", _):
             return None
-        case ("compose", *options, "up", "--detach", "--remove-orphans"):
-            return compose_up(own, options)
-        case ("compose", "--project-name", _, "down", "--", *services):
-            log(" ".join(("down", *services)))
-            kept = [row for row in own["containers"] if services and row["Config"]["Labels"][SERVICE] not in services]
-            return update(containers=kept, networks=[])
-    print(json.dumps({"arguments": arguments, "stdin": "a terminal" if sys.stdin.isatty() else sys.stdin.read()}))
-    sys.exit(7)
+        case ("logs", *_):
+            return "the last words"
+        case ("compose", "--project-name", _, "logs", *rest):
+            seconds = (3, 1) if HOST == "home" else (2,)
+            return "\n".join(f"{rest[-1]}-1  | 2020-01-01T00:00:0{second}Z line {second}" for second in seconds)
+        case ("compose", *rest):
+            return compose(own, rest)
+    raise NotImplementedError(arguments)
 
 
 def systemctl(_states, own, *_arguments):

@@ -2,14 +2,16 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tests.unit.cli.remote.conftest import NEEDS_HOSTS, PASSWORD, World, write
+from tests.unit.cli.remote.conftest import COMPOSE_5, NEEDS_HOSTS, PASSWORD, World, install_compose, write
 
 pytestmark = NEEDS_HOSTS
 SERVICES = """
@@ -36,8 +38,12 @@ def place(world: World, hosts: str, services: str = SERVICES) -> None:
     write(world.project / "compose.yaml", f"x-weave: {{hosts: {{{hosts}}}}}{services}")
 
 
+def compose(world: World, *arguments: str, status: int = 0) -> str:
+    return world.weave("compose", *arguments, stdin=PASSWORD, status=status)
+
+
 def up(world: World, *options: str, status: int = 0) -> str:
-    return world.weave("compose", "up", *options, stdin=PASSWORD, status=status)
+    return compose(world, "up", *options, status=status)
 
 
 def read_tree(directory: Path) -> dict[str, str]:
@@ -54,9 +60,13 @@ def start_by_hand(world: World, host: str, *services: str, data: str = f"{ADOPTE
     rows = [
         {
             "Id": service,
-            "Config": {"Labels": {**labels, "com.docker.compose.service": service}},
+            "Name": f"/{service}",
+            "Image": f"id-of-{service}",
+            "Config": {"Labels": {**labels, "com.docker.compose.service": service}, "Image": service},
+            "HostConfig": {},
+            "RestartCount": 0,
             "Mounts": [mount],
-            "State": {"Status": "running", "ExitCode": 0},
+            "State": {"Status": "running", "ExitCode": 0, "StartedAt": "2020-01-01T00:00:00Z"},
         }
         for service in services
     ]
@@ -71,14 +81,14 @@ def start_by_hand(world: World, host: str, *services: str, data: str = f"{ADOPTE
 def _shop(world: World) -> None:
     world.add_host("home", "anna", version="3.1.0")
     world.add_host("vps", version="3.1.0")
-    files = {".env": "DB_TOKEN='hush-$1'", "db.key": "hush-2", CONFIGURATION: "first", "data/rows": "stale"}
+    files = {".env": "DB_TOKEN='hush-$1'", "db.key": "hush-2", CONFIGURATION: "first", "data/.gitkeep": "stale"}
     for name, text in files.items():
         write(world.project / name, text)
     place(world, "home: [db], vps: [web]")
 
 
 def test_each_host_gets_only_its_own_services_and_secrets(world: World) -> None:
-    assert "home: /srv/weave/shop/data starts empty" in up(world, "--dry-run")
+    assert "home: deploy to /srv/weave/shop\nhome: create db" in up(world, "--dry-run")
     assert (world.take_events(), read_tree(world.directory / "home/srv")) == ([], {})
     up(world)
     assert world.take_events() == ["home: up db", "vps: up web", "home: weave check --wait 120s --json"]
@@ -103,17 +113,64 @@ def test_a_restriction_that_would_not_hold_is_refused_before_any_change(world: W
 
 
 def test_a_changed_file_or_secret_recreates_only_its_service(world: World) -> None:
-    def deploy() -> list[str]:
-        up(world)
-        return [containers(world, "home")["db"]["Id"], containers(world, "vps")["web"]["Id"]]
-
-    db, web = deploy()
+    up(world)
     write(world.project / CONFIGURATION, "second")
-    same_db, new_web = deploy()
+    assert "home: no change\nvps: recreate web (mount changed)" in up(world)
+    world.take_events()
     write(world.project / "db.key", "hush-3")
-    new_db, same_web = deploy()
-    assert (db == same_db != new_db, web != new_web == same_web) == (True, True)
+    assert "home: recreate db (secret changed)\nvps: no change" in up(world)
+    assert world.take_events()[:-1] == ["home: up db"]
     assert "first" not in read_tree(world.directory / "vps/srv").values()
+    assert "home: recreate db (secret changed)" in compose(world, "rollback")
+    assert "hush-2" in read_tree(world.directory / "home/srv").values()
+
+
+def test_an_unchanged_project_needs_two_commands_on_each_host(world: World, tmp_path: Path) -> None:
+    place(world, "vps: [db, web]")
+    up(world)
+    ssh = tmp_path / "bin/ssh"
+    write(ssh, ssh.read_text().replace("exec", f'echo "$1" >> {tmp_path}/calls; exec'), 0o755)
+    assert up(world) == "vps: no change\nshop is up\n"
+    assert (tmp_path / "calls").read_text().split() == ["-N", "-T", "-T"]
+
+
+def test_an_interrupted_step_finishes_and_keeps_the_lock(world: World) -> None:
+    place(world, "vps: [db, web]")
+    slow = write(world.directory / "vps/slow", "")
+    with world.start("compose", "up") as first:
+        while "vps: up db" not in (world.directory / "events").read_text():
+            assert first.poll() is None
+            time.sleep(0.05)
+        os.killpg(first.pid, signal.SIGINT)
+        first.communicate()
+    with world.start("compose", "up") as second:
+        assert f"pid {first.pid}," in second.stdout.readline()
+        slow.unlink()
+        assert "vps: keep db\nvps: create web" in second.communicate()[0]
+    assert (second.returncode, sorted(containers(world, "vps"))) == (0, ["db", "web"])
+
+
+def test_a_failed_container_shows_its_log_and_gives_way_to_the_previous_release(world: World) -> None:
+    up(world)
+    place(world, "home: [db], vps: [web]", with_state("web", Status="exited", ExitCode=3))
+    output = up(world, status=1)
+    assert "vps: shop-web-1 | the last words" in output
+    assert "web has exited with status 3. vps runs the previous release of web again" in output
+    assert containers(world, "vps")["web"]["State"]["Status"] == "running"
+
+
+def with_state(service: str, **state: object) -> str:
+    return SERVICES.replace(f"image: {service}", f"image: {service}\n    labels: {{state: '{json.dumps(state)}'}}")
+
+
+def test_ps_and_logs_show_all_hosts_that_are_on(world: World) -> None:
+    up(world)
+    lines = [(line.split()[0], line[-1]) for line in compose(world, "logs").splitlines()]
+    assert lines == [("home:", "1"), ("vps:", "2"), ("home:", "3")]
+    write(world.directory / "home/off", "")
+    *_, error, _, row = compose(world, "ps").splitlines()
+    assert "home: cannot log in" in error
+    assert row.split() == ["vps", "web", "shop-web-1", "running", "-", "web", "1"]
 
 
 def test_an_adopted_project_keeps_its_directory_and_its_unlisted_services_even_after_down(world: World) -> None:
@@ -124,109 +181,25 @@ def test_an_adopted_project_keeps_its_directory_and_its_unlisted_services_even_a
     assert containers(world, "home")["backup"]["Id"] == "backup"
     world.take_events()
     world.weave("compose", "down", stdin=PASSWORD)
-    assert (world.take_events(), "hush" in str(read_tree(directory))) == (["vps: down", "home: down db"], False)
+    assert (world.take_events(), "hush" in str(read_tree(directory))) == (["vps: stop web", "home: stop db"], False)
     world.update("home", containers=[])
     up(world)
     assert containers(world, "home")["db"]["Mounts"][0]["Source"] == f"{ADOPTED}/data"
     assert {name: text for name, text in read_tree(directory).items() if not name.startswith(".weave/")} == before
 
 
-def test_a_service_leaves_its_data_only_with_force(world: World) -> None:
-    start_by_hand(world, "home", "db", data="/home/anna/data")
-    assert f"would mount {ADOPTED}/data at /data, but its data is in /home/anna/data" in up(world, status=1)
-    for hosts in ("home: [db], vps: [db, web]", "home: [], vps: [db, web]"):
-        start_by_hand(world, "home", "db")
-        place(world, hosts)
-        assert f"db would start on vps without its data, which is on home in {ADOPTED}/data" in up(world, status=1)
-    assert "may be on the skipped host home" in up(world, "--skip-host=home", status=1)
-    assert world.take_events() == []
-    up(world, "--force")
-    assert world.take_events()[:2] == ["home: down", "vps: up db web"]
+def test_the_operator_remembers_the_data_of_a_rebuilt_host(world: World) -> None:
+    place(world, "vps: [db, web]")
     up(world)
-
-
-def test_a_changed_path_needs_force_also_after_down(world: World) -> None:
-    start_by_hand(world, "home", "db", data="/home/anna/data")
-    for _ in range(2):
-        world.weave("compose", "down", stdin=PASSWORD)
-    assert f"would mount {ADOPTED}/data at /data, but its data is in /home/anna/data" in up(world, status=1)
-    up(world, "--force")
-    world.weave("compose", "down", stdin=PASSWORD)
-    up(world)
-
-
-def with_database(name: str, source: str = "data") -> str:
-    services = f"{{web: {{image: web}}, {name}: {{image: db, volumes: ['{source}:/data']}}}}"
-    return f"\nname: shop\nservices: {services}\nvolumes: {{data: {{}}}}"
-
-
-@pytest.mark.parametrize(
-    ("source", "data"), [("data", "shop_data"), ("./data", "/srv/weave/shop/data"), ("/db", "/db")]
-)
-def test_a_renamed_service_leaves_its_data_only_with_force(world: World, source: str, data: str) -> None:
-    place(world, "home: [db], vps: [web]", with_database("db", source))
-    up(world)
-    place(world, "home: [], vps: [web, database]", with_database("database", source))
-    assert f"database would start on vps without its data, which is on home in {data}. " in up(world, status=1)
-    up(world, "--force")
-    place(world, "home: [], vps: [web, renamed]", with_database("renamed", source))
-    up(world, "--dry-run")
-    place(world, "home: [db], vps: [web]", with_database("db", source))
-    assert f"db would start on home without its data, which is on vps in {data}. " in up(world, status=1)
-
-
-def test_the_other_hosts_remember_a_host_with_data_that_is_no_longer_listed(world: World) -> None:
-    place(world, "home: [db], vps: [web]", with_database("db"))
-    up(world)
-    world.weave("compose", "down", stdin=PASSWORD)
-    place(world, "vps: [db, web]", with_database("db"))
-    world.weave("compose", "down")
-    assert "db would start on vps without its data, which may be on home, a host that" in up(world, status=1)
-    up(world, "--force")
-    place(world, "vps: [web, new]", with_database("new", "./new"))
-    up(world, "--dry-run")
-
-
-def test_a_host_without_services_forgets_an_unlisted_host_after_force(world: World) -> None:
-    world.add_host("nas", version="3.1.0")
-    for hosts in ("home: [db], vps: [web]", "home: [], nas: [db], vps: [web]", "home: [], vps: [db, web]"):
-        place(world, hosts, with_database("db"))
-        up(world, "--force")
-        world.update("nas", containers=[])
-    place(world, "home: [], vps: [web, new]", with_database("new", "./new"))
-    assert "vps: run web, new" in up(world, "--dry-run")
-
-
-def test_a_new_service_shares_a_file_server_without_force(world: World) -> None:
-    services = with_database("db", "/mnt/nas")
-    place(world, "home: [db], vps: [web]", services)
-    up(world)
-    place(world, "home: [db], vps: [new]", services.replace("web: {", "new: {volumes: ['/mnt/nas:/nas'], "))
-    assert "vps: run new" in up(world, "--dry-run")
-
-
-@pytest.mark.parametrize(("source", "name"), [("uploads", "shop_uploads"), ("./uploads", "./uploads")])
-def test_services_that_share_a_volume_start_on_different_hosts_only_with_force(
-    world: World, source: str, name: str
-) -> None:
-    services = f"""
-name: shop
-services:
-  web: {{image: web, volumes: ["{source}:/uploads:ro", "nfs:/nfs", "/mnt/nas:/nas"]}}
-  worker: {{image: worker, volumes: ["{source}:/uploads", "nfs:/nfs", "/mnt/nas:/nas"]}}
-volumes: {{uploads: {{}}, nfs: {{driver_opts: {{type: nfs}}}}}}
-"""
-    place(world, "home: [web, worker], vps: [web, worker]", services)
-    up(world, "--dry-run")
-    place(world, "home: [web], vps: [worker]", services)
-    risk = f"web on home and worker on vps would not share {name}, because each host has its own copy"
-    assert f"weave: {risk}. Nothing was changed" in up(world, status=1)
-    up(world, "--force")
-    up(world)
+    world.update("vps", containers=[])
+    (world.directory / "vps/srv/weave").rename(world.directory / "vps/srv/lost")
+    assert "db has had data in /srv/weave/shop/data on vps, which is now missing" in up(world, status=1)
+    up(world, "--force", "db")
+    assert list(containers(world, "vps")) == ["db"]
 
 
 def test_a_copy_hides_the_files_of_an_adopted_project_only_with_force(world: World) -> None:
-    directory = start_by_hand(world, "vps", "web", data="/var/cache/web")
+    directory = start_by_hand(world, "vps", "web", data="/run/web")
     write(directory / CONFIGURATION, "edited on the host")
     up(world, "--dry-run")
     write((directory / CONFIGURATION).with_name("photo.jpg"), "only on the host")
@@ -252,15 +225,6 @@ def test_a_copy_replaces_the_data_of_a_removed_writer_only_with_force(world: Wor
     up(world)
 
 
-def test_down_stops_a_service_that_no_host_lists_and_names_its_anonymous_volume(world: World) -> None:
-    start_by_hand(world, "home", "db")
-    volume = {"Type": "volume", "Name": "5e" * 32, "Destination": "/data", "RW": True}
-    world.update("home", containers=[{**containers(world, "home")["db"], "Mounts": [volume]}])
-    place(world, "home: []")
-    assert f"/data of db stays in the anonymous volume {'5e' * 32}" in world.weave("compose", "down", stdin=PASSWORD)
-    assert containers(world, "home") == {}
-
-
 def test_a_service_whose_name_looks_like_an_option_keeps_its_record_after_down(world: World) -> None:
     services = "\nname: shop\nservices: {-n: {image: db, volumes: ['./-data:/data']}}"
     place(world, "home: [-n]", services)
@@ -281,6 +245,7 @@ def test_an_unreachable_host_prevents_all_changes_unless_it_is_skipped(world: Wo
     up(world)
     world.take_events()
     write(world.directory / "vps/off", "")
+    write(world.project / "db.key", "changed")
     assert "vps: cannot log in" in up(world, status=1)
     assert world.take_events() == []
     up(world, "--skip-host", "vps")
@@ -289,19 +254,42 @@ def test_an_unreachable_host_prevents_all_changes_unless_it_is_skipped(world: Wo
 
 def test_a_run_that_has_failed_halfway_is_repeated_without_force(world: World) -> None:
     place(world, "home: [db], vps: [db, web]")
-    world.update("vps", up_error="no such image")
-    assert "weave: vps: cannot run docker compose up: no such image" in up(world, status=1)
+    world.update("vps", missing_images=["web"])
+    assert "weave: vps: cannot pull the images of web: no such image" in up(world, status=1)
+    assert world.take_events() == ["vps: pull web"]
+    world.update("vps", missing_images=[], up_error="port is in use")
+    assert "weave: vps: cannot start db: port is in use" in up(world, status=1)
     world.update("vps", up_error="")
     up(world)
     assert sorted(containers(world, "vps")) == ["db", "web"]
 
 
-def test_a_writable_file_must_exist_on_the_host(world: World) -> None:
-    place(world, "vps: [web]", "\nname: shop\nservices: {web: {image: web, volumes: ['./db.key:/key', './new:/new']}}")
-    assert "add `:ro`" in up(world, status=1)
-    write(world.directory / "vps/srv/weave/shop/db.key", "remote")
+def test_an_edited_writable_file_is_sent_unless_the_host_has_changed_it(world: World) -> None:
+    place(world, "vps: [web]", "\nname: shop\nservices: {web: {image: web, volumes: ['./db.key:/key']}}")
+    on_host = world.directory / "vps/srv/weave/shop/db.key"
     up(world)
-    assert (world.directory / "vps/srv/weave/shop/db.key").read_text() == "remote"
+    write(world.project / "db.key", "edited")
+    assert "recreate web (./db.key changed)" in up(world)
+    assert on_host.read_text() == "edited"
+    on_host.write_text("written by web")
+    up(world)
+    write(world.project / "db.key", "edited again")
+    assert "your ./db.key would not reach web" in up(world, status=1)
+    up(world, "--force")
+    assert ("no change" in up(world), on_host.read_text()) == (True, "written by web")
+
+
+def test_a_writable_directory_with_files_starts_empty_only_with_force(world: World) -> None:
+    write(world.project / "data/settings", "")
+    assert "db would start with an empty /srv/weave/shop/data on home" in up(world, status=1)
+
+
+def test_a_host_that_rejects_its_file_prevents_all_changes(world: World, tmp_path: Path) -> None:
+    install_compose(tmp_path, COMPOSE_5)
+    services = SERVICES.replace("image: web", "image: web\n    use_api_socket: true")
+    place(world, "home: [db], vps: [web]", services)
+    assert "vps: cannot load the Compose file" in up(world, status=1)
+    assert (world.take_events(), read_tree(world.directory / "home/srv")) == ([], {})
 
 
 def test_only_an_external_network_that_weave_knows_is_created(world: World) -> None:
@@ -332,13 +320,9 @@ def test_services_of_different_hosts_need_more_than_a_common_bridge(world: World
     deploy("home: [db, web], vps: [db, web]", "[back]")
 
 
-def test_an_unhealthy_dependency_stops_the_later_hosts(world: World) -> None:
-    state = json.dumps({"Health": {"Status": "unhealthy"}})
-    services = SERVICES.replace("[db]", "{db: {condition: service_healthy}}")
-    place(
-        world, "home: [db], vps: [web]", services.replace("image: db", f"image: db\n    labels: {{state: '{state}'}}")
-    )
-    assert "home: cannot wait for db (service_healthy): db is unhealthy" in up(world, status=1)
+def test_a_dependency_that_cannot_become_healthy_stops_the_later_hosts(world: World) -> None:
+    place(world, "vps: [web], home: [db]", SERVICES.replace("[db]", "{db: {condition: service_healthy}}"))
+    assert "home: db has no health check" in up(world, status=1)
     assert world.take_events() == ["home: up db"]
 
 
@@ -352,20 +336,14 @@ def test_only_the_findings_of_this_project_fail_it(world: World) -> None:
     assert "BROKEN site on vps: 502 [site-down]\nhome: BROKEN site on vps: rejected" in up(world, status=1)
 
 
-def test_a_container_that_is_still_starting_at_the_end_of_the_check_fails_the_project(world: World) -> None:
-    state = json.dumps({"Health": {"Status": "starting"}})
-    place(world, "vps: [web]", f"\nname: shop\nservices: {{web: {{image: web, labels: {{state: '{state}'}}}}}}")
-    world.update("vps", findings=[{"State": "doubt", "Code": "still-starting", "Starting": True}])
-    assert "does not work: vps: web is still starting" in up(world, status=1)
-
-
 def test_other_commands_reach_one_host_with_their_arguments_input_and_status(world: World) -> None:
     arguments = ["exec", "-T", "db", "sh", "-c", " echo 'a b' ", "--help"]
     assert "is not deployed here" in world.weave("compose", "--host", "vps", "ps", status=1)
     up(world)
     output = json.loads(world.weave("compose", "--host", "home", *arguments, stdin=f"{PASSWORD}\ndump", status=7))
     assert (output["arguments"][-len(arguments) :], output["stdin"]) == (arguments, "dump")
-    for refused in (["down", "-v"], ["--host", "vps", "down", "-v"], ["logs"]):
+    assert json.loads(compose(world, *arguments, status=7))["arguments"][-len(arguments) :] == arguments
+    for refused in (["down", "-v"], ["--host", "vps", "down", "-v"], ["restart"]):
         world.weave("compose", *refused, status=2)
 
 

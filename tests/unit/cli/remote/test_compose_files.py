@@ -1,26 +1,45 @@
 """What each host gets of a project that the real Compose has rendered."""
 
+import hashlib
+import json
 import os
+import subprocess
+from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
-from tests.unit.cli.remote.conftest import NEEDS_COMPOSE, write
+from tests.unit.cli.remote.conftest import COMPOSE, COMPOSE_5, NEEDS_COMPOSE, install_compose, write
 from weave.cli.remote.compose import copies
-from weave.cli.remote.compose.copies import Bundle, Bundler
-from weave.cli.remote.compose.project import parse_project, require_deployable
+from weave.cli.remote.compose.copies import Bundler, Entry
+from weave.cli.remote.compose.project import Model, parse_project, require_deployable, select_active
 from weave.cli.remote.compose.source import find_source
+from weave.cli.remote.compose.state import Attributes
 from weave.errors import LocalError
 
 pytestmark = NEEDS_COMPOSE
 
 
-def bundle(project: Path, hosts: str, services: str, rest: str = "") -> dict[str, Bundle]:
+class Bundle(NamedTuple):
+    model: Model
+    copies: dict[str, Sequence[Entry]]
+
+
+def bundle(
+    project: Path, hosts: str, services: str, rest: str = "", running: Sequence[str] = (), **attributes: Attributes
+) -> dict[str, Bundle]:
     write(project / "compose.yaml", f"name: shop\nx-weave: {{hosts: {hosts}}}\nservices: {{{services}}}\n{rest}")
     source = find_source((), (), None)
     rendered = source.render()
     require_deployable(rendered)
-    return {host: Bundler(source, rendered).build(host) for host in rendered.placement}
+    bundler = Bundler(source, rendered)
+    active = select_active(rendered, running, (), rendered.placement)
+    releases = {host: bundler.build(host, active, attributes) for host in rendered.placement}
+    return {
+        host: Bundle(release.model, {digest: bundler.copies[digest] for digest in release.digests})
+        for host, release in releases.items()
+    }
 
 
 def test_hosts_have_the_order_of_the_last_file_that_lists_them(project: Path) -> None:
@@ -43,8 +62,8 @@ def test_a_file_that_adds_a_host_appends_it() -> None:
         ("{a: [wbe]}", "web: {image: i}", "did you mean `web`"),
         ("{a: [web]}", "web: {image: i}, db: {image: i}", "no host runs the service db"),
         ("{a: [web]}", "web: {build: .}", "has no image"),
-        ("{a: [web], b: [db]}", "web: {image: i, depends_on: [db]}, db: {image: i}", "list b before a"),
-        ("{a: [web]}", "web: {image: i, depends_on: [db]}, db: {image: i, profiles: [p]}", "list db in"),
+        ("{a: [web]}", "web: {image: i, profiles: [p]}", "set COMPOSE_PROFILES=p"),
+        ("{a: [web]}", "web: {image: i, depends_on: [db]}, db: {image: i, profiles: [p]}", "cannot render"),
         ("{b: [db], a: [web]}", "web: {image: i, network_mode: 'service:db'}, db: {image: i}", "within one host"),
         ("{b: [db], a: [web]}", "web: {image: i, volumes_from: ['db:ro']}, db: {image: i}", "within one host"),
         ("{a: [web]}", "web: {image: i, unknown: 1}", "cannot render"),
@@ -56,6 +75,7 @@ def test_refusals(project: Path, hosts: str, services: str, message: str) -> Non
 
 
 def test_a_host_file_has_local_dependencies_and_only_what_its_services_use(project: Path) -> None:
+    write(project / ".env", "COMPOSE_PROFILES=p")
     services = (
         "web: {image: i, build: ., profiles: [p], depends_on: {cache: {condition: service_started}, "
         "db: {condition: service_started, required: false}}}, cache: {image: i, networks: [own]}, "
@@ -91,7 +111,7 @@ def test_only_existing_read_only_paths_of_the_project_without_a_writer_are_copie
         f"web: {{image: i, volumes: {mounts}}}, db: {{image: i, volumes: ['./data:/d', './app/cache:/c', '/:/host']}}, "
         "tool: {image: i, profiles: [p], volumes: ['./tool:/tool']}"
     )
-    web = bundle(project, "{a: [web], b: [db]}", services)["a"]
+    web = bundle(project, "{a: [web], b: [db, tool]}", services)["a"]
     copied, *others = (mount["source"] for mount in web.model["services"]["web"]["volumes"])
     assert (copied, tuple(others)) == (f"./.weave/files/{next(iter(web.copies))}", kept)
 
@@ -168,3 +188,58 @@ def test_an_env_file_is_relative_to_the_project_in_any_working_directory(
     monkeypatch.chdir(write(project / "other/web.env", "ORIGIN=other").parent)
     web = bundle(project, "{a: [web]}", "web: {image: i, env_file: web.env}")["a"]
     assert web.model["services"]["web"]["environment"] == {"ORIGIN": "project"}
+
+
+def test_a_profile_decides_whether_a_listed_service_starts_unless_it_runs(project: Path) -> None:
+    services = (
+        "web: {image: i}, cpu: {image: i, container_name: m, profiles: [c]}, "
+        "gpu: {image: i, container_name: m, profiles: [g]}, debug: {image: i, env_file: absent, profiles: [d]}"
+    )
+    model = bundle(project, "{a: [web, cpu, gpu, debug]}", services, running=["cpu"])["a"].model
+    profiles = {name: service.get("profiles") for name, service in model["services"].items()}
+    assert profiles == {"web": None, "cpu": None, "gpu": ["g"]}
+    with pytest.raises(LocalError, match=r"cannot render the service debug.*absent"):
+        bundle(project, "{a: [web, debug]}", services, running=["debug"])
+
+
+def test_a_tab_before_a_comment_and_a_repeated_anchor_are_accepted(project: Path) -> None:
+    assert bundle(project, "{a: [web]}", "web: {image: i}", "x-a: &one 1\t# comment\nx-b: &one 2")["a"].model
+
+
+@pytest.mark.parametrize(("content", "expected"), [("old", (70, 0o600)), ("new", (os.getuid(), 0o644))])
+def test_a_copy_keeps_its_owner_and_mode_while_its_content_is_unchanged(
+    project: Path, content: str, expected: tuple[int, int]
+) -> None:
+    write(project / "key", content)
+    on_host = {"web:secrets/key": Attributes(hashlib.sha256(b"old").hexdigest(), 70, 70, 0o600)}
+    web = bundle(project, "{a: [web]}", "web: {image: i, secrets: [key]}", "secrets: {key: {file: key}}", **on_host)
+    [[(header, _)]] = web["a"].copies.values()
+    assert (header.uid, header.mode) == expected
+
+
+UNUSUAL_SERVICE = """web: {
+  image: i, ulimits: {core: 0}, mem_limit: 100m, memswap_limit: -1, devices: ["/dev/null:/dev/x"],
+  security_opt: [seccomp=./profile.json], environment: [A==, B=<<, C=2001-01-01, D=0400, x-e=1],
+  secrets: [{source: key, uid: "70", mode: 0400}], configs: [{source: text, mode: 0440}],
+  volumes: ["./data:/data", {type: bind, source: /disk, target: /disk, bind: {create_host_path: false}}]}"""
+
+
+@pytest.mark.parametrize(("operator", "host"), [(COMPOSE, COMPOSE_5), (COMPOSE_5, COMPOSE)], ids=["2-5", "5-2"])
+def test_a_host_file_means_the_same_to_another_version_of_compose(
+    project: Path, tmp_path: Path, operator: Path, host: Path
+) -> None:
+    def render(file: str) -> Model:
+        argv = [host, "-p", "shop", "-f", file, "config", "--format=json"]
+        return json.loads(subprocess.check_output(argv))["services"]["web"]
+
+    install_compose(tmp_path, operator)
+    write(project / "profile.json", "{}")
+    write(project / ".env", "KEY=private")
+    rest = "secrets: {key: {environment: KEY}}\nconfigs: {text: {content: a}}"
+    web = bundle(project, "{a: [web]}", UNUSUAL_SERVICE, rest)["a"]
+    write(project / "host.json", json.dumps(web.model))
+    deployed, by_hand = render("host.json"), render("compose.yaml")
+    for key in ("ulimits", "memswap_limit", "devices", "environment", "configs", "volumes"):
+        assert deployed[key] == by_hand[key]
+    headers = {content: header for [(header, content)] in web.copies.values()}
+    assert (headers.keys(), headers[b"private"].uid, headers[b"private"].mode) == ({b"{}", b"private"}, 70, 0o400)

@@ -3,8 +3,8 @@
 import pytest
 
 from weave.cli.remote.compose import restrictions
-from weave.cli.remote.compose.plan import HostState
 from weave.cli.remote.compose.project import Project
+from weave.cli.remote.compose.state import HostState
 
 ALLOW = {"weave.allow": "web"}
 SITE = {"traefik.enable": "true", "traefik.http.routers.photos.rule": "Host(`photos.example.com`)"}
@@ -23,8 +23,7 @@ EXISTING = {"other": inspected("bridge", "aaaaaaaaaaaa", "172.17.0.0/16"), "lan"
 
 
 def build_state(*, was_deployed: bool = False, **networks: dict) -> HostState:
-    record = {"services": {}, "hosts": (), "copied": ()}
-    return HostState({}, (), "/srv", "/root", record, frozenset(), EXISTING | networks, was_deployed)
+    return HostState({}, "/srv", networks=EXISTING | networks, was_deployed=was_deployed)
 
 
 def build_project(db: dict, **default: object) -> Project:

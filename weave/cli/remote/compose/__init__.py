@@ -1,7 +1,11 @@
 """`weave compose`: run one Compose project on several hosts.
 
-`source` lets the operator's Compose render the project. `project` validates the placement, and `host_file` cuts out
-each host's Compose file, with the `copies` of its read-only files. `plan` compares the project with the state of the
-hosts, which `host` reads and changes. `data_guard` refuses what would separate a service from its data.
-`project`, `host_file`, `plan` and `data_guard` do no I/O.
+    operator's files --> `project` --> a `release` for each host --+
+                                                                   +--> `plan`: steps and risks --> `executor`
+    hosts --> `state` --> `places`: where the data is -------------+
+
+`source` lets the operator's Compose render the project, and `dialect` removes the differences between its versions.
+`host_file` and `copies` cut out each host's release. `data_guard` finds the risks, `preconditions` and `restrictions`
+refuse what cannot work, and `health` evaluates new containers. `host` has the scripts that run on a host.
+`deployment` connects these parts for `up`, `down` and `rollback`; `monitor` has `ps` and `logs`.
 """

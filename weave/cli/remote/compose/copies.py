@@ -1,4 +1,4 @@
-"""Read the files that a host gets from the operator's machine, and pack them with the host's Compose file."""
+"""Read the files that the hosts get from the operator's machine, and build each host's release."""
 
 import hashlib
 import io
@@ -6,111 +6,125 @@ import json
 import os
 import stat
 import tarfile
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from copy import copy
-from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
 from weave.cli.remote.compose import host_file
-from weave.cli.remote.compose.host_file import FileUse, LocalPath
-from weave.cli.remote.compose.project import Model, Project, unescape
+from weave.cli.remote.compose.host_file import FileUse, LocalPath, VariableFile
+from weave.cli.remote.compose.project import Project, unescape
+from weave.cli.remote.compose.release import Release, ServiceFacts, WritableFile
 from weave.cli.remote.compose.settings_files import list_settings_files
 from weave.cli.remote.compose.source import Source
+from weave.cli.remote.compose.state import Attributes
 from weave.errors import LocalError
 from weave.system.text_files import read_file
 
 MAX_BYTES = 256 << 20
 MAX_FILES = 50_000
 """The limits on the copies of a project, which are kept in memory. Larger content belongs into an image."""
+MAX_WRITABLE_FILE_BYTES = 16 << 20
+"""A larger writable file is a service's data, such as an SQLite database, and is never sent."""
+_PLACEHOLDERS = frozenset((".gitkeep", ".gitignore", ".keep", ".keepme", ".placeholder", ".empty", ".DS_Store"))
 
 Entry = tuple[tarfile.TarInfo, bytes]
 """A file, directory or symbolic link with its content. Its name is relative to the copy, and empty for the copy."""
 
 
-@dataclass(frozen=True, slots=True)
-class Bundle:
-    """What one host gets."""
-
-    model: Model
-    copies: Mapping[str, Sequence[Entry]] = field(repr=False)
-    """The entries of each copy, by digest."""
-    copied_sources: Mapping[str, Set[str]]
-    """The names of the entries that each copied source has on the operator's machine."""
-    kept: Sequence[tuple[FileUse, LocalPath]]
-    """The mounts that keep their paths on the host."""
-    withheld: Sequence[str]
-    """The files of copied directories that are left out, because they may have secrets of other hosts."""
-
-    def pack(self, texts: Mapping[str, str], present_digests: Collection[str]) -> bytes:
-        """Return a tar archive with the copies that the host lacks in `files/`, and then some text files."""
-        buffer = io.BytesIO()
-        with tarfile.open(fileobj=buffer, mode="w") as archive:
-            for digest in sorted(self.copies.keys() - set(present_digests)):
-                for header, content in self.copies[digest]:
-                    renamed = copy(header)
-                    renamed.name = f"files/{digest}{header.name}"
-                    archive.addfile(renamed, io.BytesIO(content))
-            for name, text in texts.items():
-                archive.addfile(_file_header(name, text.encode(), 0o600), io.BytesIO(text.encode()))
-        return buffer.getvalue()
-
-
 class Bundler:
-    """Builds the bundles of a project. It reads each file once, so that all hosts get the same content."""
+    """Builds the releases of a project. It reads each file once, so that all hosts get the same content."""
 
     def __init__(self, source: Source, project: Project) -> None:
         self._project = project
         self._source = source
-        sources = {use.source for use in host_file.list_file_uses(project, project.services)}
-        self._paths = {name: self._inspect(name) for name in sources | host_file.list_writable_sources(project)}
-        self._copied_sources = host_file.select_copied_sources(project, source.directory, self._paths)
+        sources = {use.source for use in host_file.list_file_uses(project.model, project.services)}
+        self.paths = {name: self._inspect(name) for name in sources | host_file.list_writable_sources(project)}
+        self.copies: dict[str, Sequence[Entry]] = {}
+        """The entries of each copy of the built releases, by digest."""
+        self.notes: dict[str, list[str]] = {}
+        """What each host's copies have other than the operator's files."""
+        self._copied_sources = host_file.select_copied_sources(project, source.directory, self.paths)
         self._entries_by_source: dict[str, list[Entry]] = {}
         self._bytes_read = 0
         self._files_read = 0
 
-    def build(self, host: str) -> Bundle:
-        """Return the Compose file and the copies of a host."""
-        services = self._project.placement[host]
-        uses = list(host_file.list_file_uses(self._project, services))
-        sources = sorted({use.source for use in uses if not use.is_writable} & self._copied_sources)
-        has_directory = any(self._paths[name].is_directory for name in sources)
-        private = self._list_private_files(services) if has_directory else set()
-        copies: dict[str, Sequence[Entry]] = {}
-        digests, variable_digests, withheld = {}, {}, []
-        for name in sources:
-            root = self._paths[name].resolved
-            inside = {f"/{path.relative_to(root)}" for path in private if root in path.parents}
-            entries = [entry for entry in self._read_source(name) if entry[0].name not in inside]
-            withheld += [name + header.name for header, _ in self._read_source(name) if header.name in inside]
-            digests[name] = _digest(entries)
-            copies[digests[name]] = entries
-        for name, value in self._source.read_variables(self._list_variables(services)).items():
-            entries = [(_file_header("", value.encode(), 0o444), value.encode())]
-            variable_digests[name] = _digest(entries)
-            copies[variable_digests[name]] = entries
-        model = host_file.build_host_file(self._project, host, digests, variable_digests)
-        kept = [(use, self._paths[use.source]) for use in uses if use.is_writable or use.source not in sources]
-        entry_names = {name: {header.name for header, _ in self._read_source(name)} for name in sources}
-        return Bundle(model, copies, entry_names, kept, withheld)
+    def build(self, host: str, active: Collection[str], attributes: Mapping[str, Attributes]) -> Release:
+        """Return a host's release. `attributes` has the owners and modes of the copies that the host uses now."""
+        model, services = self._project.model, self._project.placement[host]
+        uses = list(host_file.list_file_uses(model, services))
+        copied = [use for use in uses if not use.is_writable and use.source in self._copied_sources]
+        self.notes[host] = []
+        digests: dict[str | VariableFile, str] = {}
+        for name in sorted({use.source for use in copied}):
+            slots = [use.key for use in copied if use.source == name]
+            own = self._omit_private_files(host, name)
+            entries = [_keep_attributes(entry, slots, attributes) for entry in own]
+            digests[name] = self._add_copy(entries)
+            if any(kept.mode != local.mode for (kept, _), (local, _) in zip(entries, own, strict=True)):
+                self.notes[host].append(f"the unchanged files of {name} keep their modes")
+        files = list(host_file.list_variable_files(model, services))
+        values = self._source.read_variables({file.variable for file in files})
+        for file in files:
+            content = values[file.variable].encode()
+            header = _file_header("", content, file.mode)
+            header.uid, header.gid = file.uid, file.gid
+            digests[file] = self._add_copy([(header, content)])
+        sent = {use: self._add_writable_file(use, attributes) for use in uses if self._is_sent(use)}
+        facts = {
+            name: ServiceFacts(
+                depends_on=self._project.services[name].get("depends_on", {}),
+                copied={use.slot: use.source for use in copied if use.service == name},
+                files={use.source: file for use, file in sent.items() if use.service == name},
+            )
+            for name in services
+        }
+        return Release(host_file.build_host_file(self._project, host, active, digests), facts)
+
+    def list_copied_names(self) -> dict[str, set[str]]:
+        """Return the names of the entries of each source that a built release copies."""
+        entries = self._entries_by_source
+        return {name: {header.name for header, _ in entries[name]} for name in self._copied_sources & entries.keys()}
+
+    def _is_sent(self, use: FileUse) -> bool:
+        path = self.paths[use.source]
+        is_own_file = path.is_file and path.resolved.is_relative_to(self._source.directory)
+        if not use.is_writable or not is_own_file or use.source.startswith(("/", "~")):
+            return False
+        return os.access(path.resolved, os.R_OK) and os.path.getsize(path.resolved) <= MAX_WRITABLE_FILE_BYTES
+
+    def _add_writable_file(self, use: FileUse, attributes: Mapping[str, Attributes]) -> WritableFile:
+        header, content = _keep_attributes(self._read_source(use.source)[0], [use.key], attributes)
+        return WritableFile(digest=self._add_copy([(header, content)]), sha256=hashlib.sha256(content).hexdigest())
+
+    def _add_copy(self, entries: Sequence[Entry]) -> str:
+        digest = _digest(entries)
+        self.copies[digest] = entries
+        return digest
+
+    def _omit_private_files(self, host: str, source: str) -> list[Entry]:
+        root = self.paths[source].resolved
+        private = self._list_private_files(self._project.placement[host]) if self.paths[source].is_directory else ()
+        inside = {f"/{path.relative_to(root)}" for path in private if root in path.parents}
+        entries = self._read_source(source)
+        self.notes[host] += (
+            f"leave out {source}{header.name}, which may have secrets of other hosts"
+            for header, _ in entries
+            if header.name in inside
+        )
+        return [entry for entry in entries if entry[0].name not in inside]
 
     def _inspect(self, source: str) -> LocalPath:
         path = os.path.normpath(self._source.directory / os.path.expanduser(source))
-        return LocalPath(Path(path), Path(os.path.realpath(path)), os.path.isfile(path), os.path.isdir(path))
-
-    def _list_variables(self, services: Collection[str]) -> set[str]:
-        return {
-            definition["environment"]
-            for service in services
-            for _, _, definition in host_file.list_configs_and_secrets(self._project, service)
-            if "environment" in definition
-        }
+        is_directory = os.path.isdir(path)
+        resolved = Path(os.path.realpath(path))
+        return LocalPath(Path(path), resolved, os.path.isfile(path), is_directory, is_directory and _has_files(path))
 
     def _list_private_files(self, services: Collection[str]) -> set[Path]:
         """Return the files that may have secrets of services that a host does not run."""
-        if len(services) == len(self._project.services):
+        if len(services) == len(self._project.services.keys() | self._project.inactive):
             return set()
-        own = {use.source for use in host_file.list_file_uses(self._project, services) if not use.is_bind_mount}
+        own = {use.source for use in host_file.list_file_uses(self._project.model, services) if not use.is_bind_mount}
         definitions = self._project.model.get("secrets", {}).values()
         secrets = {unescape(definition["file"]) for definition in definitions if "file" in definition}
         return self._settings_files | {Path(self._inspect(name).resolved) for name in secrets - own}
@@ -122,7 +136,7 @@ class Bundler:
     def _read_source(self, source: str) -> list[Entry]:
         if source not in self._entries_by_source:
             try:
-                self._entries_by_source[source] = list(self._walk(Path(self._paths[source].resolved), ""))
+                self._entries_by_source[source] = list(self._walk(Path(self.paths[source].resolved), ""))
             except OSError as exc:
                 raise LocalError(f"cannot copy {exc.filename or source}: {exc.strerror}") from exc
         return self._entries_by_source[source]
@@ -151,6 +165,39 @@ class Bundler:
         for child in sorted(os.listdir(path)) if header.isdir() else ():
             if child != ".weave":  # the operator's machine may be one of the hosts
                 yield from self._walk(path / child, f"{name}/{child}")
+
+
+def pack(copies: Mapping[str, Sequence[Entry]], texts: Mapping[str, str]) -> bytes:
+    """Return a tar archive with some copies in `files/`, and then some text files."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
+        for digest, entries in sorted(copies.items()):
+            for header, content in entries:
+                renamed = copy(header)
+                renamed.name = f"files/{digest}{header.name}"
+                archive.addfile(renamed, io.BytesIO(content))
+        for name, text in texts.items():
+            archive.addfile(_file_header(name, text.encode(), 0o600), io.BytesIO(text.encode()))
+    return buffer.getvalue()
+
+
+def _has_files(directory: str) -> bool:
+    """Return whether a directory has more than placeholders. An unreadable one may, as a database's does."""
+    errors: list[OSError] = []
+    return any(set(files) - _PLACEHOLDERS for _, _, files in os.walk(directory, onerror=errors.append)) or bool(errors)
+
+
+def _keep_attributes(entry: Entry, slots: Sequence[str], attributes: Mapping[str, Attributes]) -> Entry:
+    """Give an entry the owner and the mode that it has on the host, unless its content has changed."""
+    header, content = entry
+    sha256 = hashlib.sha256(content).hexdigest() if header.isfile() else ""
+    for slot in slots:
+        kept = attributes.get(slot + header.name)
+        if kept is not None and kept.sha256 == sha256:
+            header = copy(header)
+            header.uid, header.gid, header.mode = kept.uid, kept.gid, kept.mode
+            break
+    return header, content
 
 
 def _file_header(name: str, content: bytes, mode: int) -> tarfile.TarInfo:

@@ -1,143 +1,181 @@
-"""Find the changes that would separate a service from its data, and record where the data is. No I/O.
+"""Find the risks of a plan: the starts that would separate a service from its data or its files. No I/O."""
 
-Data is identified by its service's name, and else by its source, so a renamed service is guarded too. Containers show
-the mounts only until `down`, so each host also keeps a `DataRecord`.
-"""
-
-import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from collections.abc import Collection, Iterator, Mapping, Set
+from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import PurePath
 
-from weave.cli.remote.compose.host_file import overlaps
-from weave.cli.remote.compose.plan import DataRecord, HostState, Mounts
-from weave.cli.remote.compose.project import Project
+from weave.cli.remote.compose.host_file import LocalPath, list_file_uses, overlaps
+from weave.cli.remote.compose.places import Places, is_anonymous, is_inherited, list_desired
+from weave.cli.remote.compose.release import Release, as_path, is_copy, is_data_mount, is_path
+from weave.cli.remote.compose.state import EMPTY, MISSING, HostState, Place, Status
 
-_ANONYMOUS_VOLUME = re.compile("[0-9a-f]{64}")
-
-
-def list_data_risks(project: Project, states: Mapping[str, HostState]) -> Iterator[str]:
-    """Describe each service that would start without the data that it has today."""
-    for host, state in states.items():
-        for service in project.placement[host]:
-            if service in state.services:
-                yield from _list_replaced_mounts(project, service, host, state)
-            elif locations := list(_locate_data(project, service, states)):
-                yield f"{service} would start on {host} without its data, which {' and '.join(locations)}"
-    yield from _list_split_volumes(project, states)
+_EMPTY_FILE = sha256().hexdigest()
 
 
-def has_had_writer(state: HostState, path: str) -> bool:
-    """Return whether a path overlaps a writable mount that a service has had in the project's directory."""
-    sources = map(PurePath, _list_stored_sources(state))
-    return any(overlaps(PurePath(path), source) for source in sources if source.is_relative_to(state.directory))
+@dataclass(frozen=True, slots=True)
+class Risk:
+    """A reason not to start a service, which the operator can accept with `--force`."""
+
+    service: str
+    message: str
 
 
-def _list_stored_sources(state: HostState) -> set[str]:
-    return {source for service in state.services for source in state.data_of(service).values()}
+@dataclass(frozen=True, slots=True)
+class Guard:
+    """Compares the desired releases with the places. Only the reachable hosts have a release and a state."""
+
+    releases: Mapping[str, Release]
+    states: Mapping[str, HostState]
+    places: Places
+    placement: Mapping[str, Collection[str]]
+    """The services of all listed hosts, including the skipped ones."""
+
+    def list_risks(self, host: str, service: str) -> Iterator[Risk]:
+        """Yield the reasons why a service would start on a host without the data that it has had."""
+        own = sorted(place for place in self.places[host] if place.service == service)
+        messages = [self._check_place(host, place) for place in own]
+        has_run = any(container.uptime_s is not None for container in self.states[host].containers_of(service))
+        is_new = not own and not has_run
+        if not (own and has_run):  # otherwise other hosts can only have the data of other replicas
+            if locations := list(dict.fromkeys(self._locate_other_data(host, service, is_new=is_new))):
+                messages.append(f"{service} would start on {host} without its data, which {' and '.join(locations)}")
+            if is_new:
+                messages += self._list_split_volumes(host, service)
+        return (Risk(service, message) for message in messages if message)
+
+    def _check_place(self, host: str, place: Place) -> str:
+        release, state = self.releases[host], self.states[host]
+        service, data = place.service, self._describe(host, place.source)
+        mount = release.mounts_of(service).get(place.target)
+        if mount is None and "volumes_from" in release.services[service]:
+            return ""  # the other service's start is guarded
+        if is_anonymous(place.source) and is_inherited(place, release, state):
+            return ""
+        if (mount is None or not mount.source) and (is_anonymous(place.source) or not place.source):
+            return f"{service} on {host} would get a new volume at {place.target}, but its data was in {data}"
+        if mount is None:
+            return f"{service} on {host} would mount nothing at {place.target}, but its data is in {data}"
+        if state.normalize(mount.source) != place.source:
+            source = self._describe(host, mount.source)
+            return f"{service} on {host} would mount {source} at {place.target}, but its data is in {data}"
+        if self._is_gone(host, place):
+            return f"{service} has had data in {data} on {host}, which is now {state.content_of(place.source)}"
+        return ""
+
+    def _is_gone(self, host: str, place: Place) -> bool:
+        content = self.states[host].content_of(place.source)
+        return content == MISSING or (content == EMPTY and place.status is Status.LOST)
+
+    def _locate_other_data(self, host: str, service: str, *, is_new: bool) -> Iterator[str]:
+        """Yield the data that the service has left on other hosts, or that it has had under another name."""
+        desired = list_desired(self.releases[host], service, self.states[host])
+        sources = {place.source for place in desired if place.source}
+        for other, places in sorted(self.places.items()):
+            listed = self.placement.get(other, ())
+            used = {place.source for place in places if place.service in listed}
+            for place in sorted(places):
+                where = f"{other} in {self._describe(other, place.source)}"
+                if place.service == service:
+                    is_new_replica = is_new and not self._were_approved_together(service, host, other)
+                    if other != host and (is_new_replica or service not in listed):
+                        yield f"is on {where}"
+                elif is_new and not place.service and desired:
+                    yield f"may be on {other}" if other != host else f"{host} may have lost"
+                elif is_new and place.source in sources and other == host and self._is_gone(host, place):
+                    yield f"was on {where}"
+                elif is_new and place.source in sources - used and other != host:
+                    yield f"is on {where}"
+        if is_new and desired:
+            yield from (f"may be on the skipped host {other}" for other in self.placement if other not in self.states)
+
+    def _were_approved_together(self, service: str, *hosts: str) -> bool:
+        """Return whether one unfinished deployment was about to start replicas of a service on these hosts."""
+        states = [self.states[host] for host in hosts if host in self.states]
+        pending = [
+            state.record.pending for state in states if service in state.get_release(state.record.pending).active
+        ]
+        return len(pending) == len(hosts) and len(set(pending)) == 1
+
+    def _list_split_volumes(self, host: str, service: str) -> Iterator[str]:
+        """Describe each volume that a new service would share with a service of another host."""
+        for mount in self.releases[host].mounts_of(service).values():
+            hosts: defaultdict[str, list[str]] = defaultdict(list)
+            is_written = False
+            for other_host, release in self.releases.items():
+                for name in release.active:
+                    shared = [other for other in release.mounts_of(name).values() if other.source == mount.source]
+                    is_written |= any(other.stores_data for other in shared)
+                    if shared:
+                        hosts[name].append(other_host)
+            if mount.is_host_local and is_written and len(set(map(tuple, hosts.values()))) > 1:
+                users = " and ".join(f"{name} on {', '.join(hosts[name])}" for name in sorted(hosts))
+                yield f"{users} would not share {mount.source}, because each host has its own copy"
+
+    def _describe(self, host: str, source: str) -> str:
+        if not source:
+            return "an anonymous volume"
+        return self.states[host].resolve(source) if host in self.states else source
 
 
-def _list_split_volumes(project: Project, states: Mapping[str, HostState]) -> Iterator[str]:
-    """Describe each volume that a new service would share with a service of another host."""
-    users: defaultdict[str, set[str]] = defaultdict(set)
-    written = set()
-    for service in project.services.keys() - project.unlisted:
-        for mount in project.services[service].get("volumes", ()):
-            volume = project.local_volume_of(mount)
-            users[volume].add(service)
-            if volume and not mount.get("read_only"):
-                written.add(volume)
-    new_services = {name for host in states for name in project.placement[host] if name not in states[host].services}
-    for volume in sorted(written):
-        hosts = {service: ", ".join(project.hosts_of(service)) for service in sorted(users[volume])}
-        if len(set(hosts.values())) > 1 and not new_services.isdisjoint(hosts):
-            services = " and ".join(f"{service} on {names}" for service, names in hosts.items())
-            yield f"{services} would not share {volume}, because each host has its own copy"
+def list_deployed_files(state: HostState) -> dict[str, str]:
+    """Return the SHA-256 of the operator's version of each writable file. An unfinished deployment may have sent it."""
+    files = dict(state.record.files)
+    for facts in state.get_release(state.record.pending).facts.values():
+        for source, file in facts["files"].items():
+            if state.content_of(as_path(source)) == file["sha256"]:
+                files[as_path(source)] = file["sha256"]
+    return files
 
 
-def _list_replaced_mounts(project: Project, service: str, host: str, state: HostState) -> Iterator[str]:
-    """Describe the mounts whose source changes, as `~` and `${PWD}` do when another user deploys the project."""
-    current = state.data_of(service)
-    for target, data in _resolve_mounts(project, service, state).items():
-        if data and current.get(target, data) != data:
-            yield f"{service} on {host} would mount {data} at {target}, but its data is in {current[target]}"
+def compare_writable_files(release: Release, service: str, state: HostState) -> tuple[list[str], list[str]]:
+    """Return the writable files to send, and those that both the operator and the host have changed."""
+    deployed = list_deployed_files(state)
+    outdated, conflicting = [], []
+    for source, file in release.facts[service]["files"].items():
+        on_host, last = state.content_of(as_path(source)), deployed.get(as_path(source))
+        if on_host == file["sha256"]:
+            continue
+        if on_host in (MISSING, last):
+            outdated.append(source)
+        elif file["sha256"] != (last or _EMPTY_FILE):  # a new, empty file is a placeholder, such as acme.json
+            conflicting.append(source)
+    return outdated, conflicting
 
 
-def _locate_data(project: Project, service: str, states: Mapping[str, HostState]) -> Iterator[str]:
-    for host, state in states.items():
-        if sources := _list_sources_left_behind(project, service, host, state):
-            yield f"is on {host} in {', '.join(source or 'an anonymous volume' for source in sources)}"
-    if project.data_mounts(service):
-        yield from (f"may be on the skipped host {host}" for host in project.placement if host not in states)
-        for host in sorted(_recorded_hosts(states) - project.placement.keys()):
-            yield f"may be on {host}, a host that x-weave.hosts no longer lists"
+def list_file_risks(
+    host: str, release: Release, service: str, state: HostState, local_paths: Mapping[str, LocalPath]
+) -> Iterator[Risk]:
+    """Yield the operator's files that a service would not get."""
+    for source in compare_writable_files(release, service, state)[1]:
+        yield Risk(
+            service,
+            f"your {source} would not reach {service}, because {state.resolve(as_path(source))} on {host} has other "
+            "content than weave has deployed (make the files equal, or add `:ro`; --force keeps the host's file)",
+        )
+    for use in list_file_uses(release.model, [service]):
+        path, local = as_path(use.source), local_paths.get(use.source)
+        is_shipped = local is not None and local.has_files and is_data_mount("bind", path, is_writable=True)
+        if is_shipped and not is_copy(path) and state.content_of(path) == MISSING:
+            yield Risk(
+                service,
+                f"{service} would start with an empty {state.resolve(path)} on {host}, but your {use.source} has files "
+                "(weave copies only read-only directories of the project: add `:ro`, or copy the files there)",
+            )
 
 
-def _list_sources_left_behind(project: Project, service: str, host: str, state: HostState) -> list[str]:
-    """Return the data that a host has under a service's name, or else the service's sources that are unused there."""
-    mounts = _resolve_mounts(project, service, state)
-    if service in state.services:
-        return list((mounts | state.data_of(service)).values())
-    unused = _list_stored_sources(state) - _resolve_sources(project, project.placement[host], state)
-    return [source for source in mounts.values() if source in unused]
+def list_new_copies(release: Release, service: str, state: HostState) -> list[str]:
+    """Return the sources whose path on the host a copy replaces for the first time."""
+    sources = sorted(set(release.facts[service]["copied"].values()))
+    return [source for source in sources if state.resolve(as_path(source)) not in state.record.copied]
 
 
-def _resolve_mounts(project: Project, service: str, state: HostState) -> dict[str, str]:
-    """Return the mounts with data that a service would have on a host."""
-    volumes = {volume.get("name") for volume in project.model.get("volumes", {}).values()}
-    return {
-        target: source if not source or source in volumes else state.resolve(source)
-        for target, source in project.data_mounts(service).items()
-    }
-
-
-def _resolve_sources(project: Project, services: Iterable[str], state: HostState) -> set[str]:
-    return {source for service in services for source in _resolve_mounts(project, service, state).values()}
-
-
-def _recorded_hosts(states: Mapping[str, HostState]) -> set[str]:
-    return {host for state in states.values() for host in state.record["hosts"]}
-
-
-def list_abandoned_volumes(state: HostState, services: Collection[str]) -> Iterator[str]:
-    """Describe the anonymous volumes of some services. Once its container is removed, Compose forgets such a volume."""
-    for container in state.containers:
-        for target, volume in container.data.items():
-            if container.service in services and _ANONYMOUS_VOLUME.fullmatch(volume):
-                yield f"{target} of {container.service} stays in the anonymous volume {volume}; `up` creates a new one"
-
-
-def record_for_up(project: Project, host: str, state: HostState, copied_sources: Iterable[str]) -> DataRecord:
-    """Return the data of a host's services, and the data that removed services have left there.
-
-    A removed service whose source another service now mounts counts as renamed, so its record goes.
-    """
-    mounted = _resolve_sources(project, project.services.keys() - project.unlisted, state)
-    removed = {
-        name: state.data_of(name)
-        for name in state.services
-        if not project.hosts_of(name) and mounted.isdisjoint(state.data_of(name).values())
-    }
-    placed = {name: _resolve_mounts(project, name, state) for name in project.placement[host]}
-    hosts = {name for name, services in project.placement.items() if any(map(project.data_mounts, services))}
-    return _build_record(removed | placed, hosts, map(state.resolve, copied_sources))
-
-
-def record_for_down(host: str, states: Mapping[str, HostState]) -> DataRecord:
-    """Return the data that the services of a host leave there. Only `up` forgets a host."""
-    hosts = {name for name, state in states.items() if any(map(state.data_of, state.services))}
-    services = {name: states[host].data_of(name) for name in states[host].services}
-    return _build_record(services, hosts | _recorded_hosts(states), states[host].record["copied"])
-
-
-def _build_record(services: Mapping[str, Mounts], hosts: Set[str], copied: Iterable[str]) -> DataRecord:
-    return {
-        "services": {name: _omit_anonymous_volumes(mounts) for name, mounts in sorted(services.items())},
-        "hosts": sorted(hosts),
-        "copied": sorted(copied),
-    }
-
-
-def _omit_anonymous_volumes(mounts: Mounts) -> Mounts:
-    """Omit the volumes that Compose forgets with their container. Before its start, such a volume has no name."""
-    return {target: source for target, source in mounts.items() if source and not _ANONYMOUS_VOLUME.fullmatch(source)}
+def find_hidden_file(
+    path: str, host_names: Set[str], copied_names: Set[str], places: Collection[Place], state: HostState
+) -> str:
+    """Return a host's file that a copy would hide: a service's data, or a file that the copy lacks."""
+    written = [state.resolve(place.source) for place in places if is_path(place.source) and place.source[0] == "."]
+    has_had_writer = any(overlaps(PurePath(path), PurePath(source)) for source in written)
+    hidden = host_names if has_had_writer else host_names - copied_names
+    return path + min(hidden) if hidden else ""

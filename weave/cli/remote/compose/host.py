@@ -1,205 +1,430 @@
 """Read and change one project on one host, through ssh.
 
-weave writes only to `.weave/` in the project's directory, which only root can read:
+weave keeps its own files in `.weave/` in the project's directory, which only root can read:
 
-    compose.json    the host's Compose file
-    data.json       the `DataRecord`: where the data is, and which paths the copies replace
-    files/DIGEST    the copies of configs, secrets and read-only mounts
+    releases/N/     compose.json and manifest.json of a release
+    compose.json    a link to the Compose file of the current release
+    files/DIGEST    the copies of configs, secrets and mounts, which the releases share
+    data.json       the `Record`
+    started.json    the containers after the last start, until the record has their places
+    lock, lease     the owner of the lock, and the time of its last activity
+
+A deployment owns the lock while one of its steps runs, and for `LEASE_S` afterwards. A step runs in a session of its
+own, so it finishes without ssh. Each step first verifies the owner, so a deployment that has lost the lock stops.
 """
 
 import json
-import time
-from collections.abc import Collection, Iterator, Sequence
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
 
-from weave.cli.progress import show_progress
-from weave.cli.remote.compose.copies import Bundle
-from weave.cli.remote.compose.data_guard import has_had_writer
-from weave.cli.remote.compose.host_file import UNLISTED_SERVICE
-from weave.cli.remote.compose.plan import (
+from weave.api.check import CheckReport
+from weave.cli.remote.compose.host_file import list_file_uses
+from weave.cli.remote.compose.project import Model
+from weave.cli.remote.compose.release import Release, as_path, is_path, parse_release
+from weave.cli.remote.compose.state import (
     PROJECTS,
+    Attributes,
     Container,
-    DataRecord,
     HostState,
-    describe_failed_dependency,
-    meets_condition,
+    Image,
+    Record,
+    format_record,
     parse_container,
+    parse_record,
 )
-from weave.cli.remote.compose.project import Project
-from weave.cli.remote.ssh import Host
+from weave.cli.remote.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
 
-DEPENDENCY_TIMEOUT_S = 600.0
-"""How long a dependency may take to become healthy or to complete, as a migration of a database does."""
-POLL_S = 1.0
-_EMPTY_RECORD = DataRecord(services={}, hosts=(), copied=())
+LEASE_S = 20
+"""Longer than the pause between two steps. A deployment that was killed blocks others for this time."""
+LOG_LINES = 20
 
-_FIND_DIRECTORY = f"""
+_FUNCTIONS = f"""
 name=$1; shift; link={PROJECTS}/$name; directory=$(readlink "$link") || directory=$link
 case $directory in /*) ;; *) directory={PROJECTS}/$directory ;; esac
-"""
-"""Takes the project's name from the first argument."""
-COMPOSE = f"""{_FIND_DIRECTORY}
-[ -e "$directory/.weave/compose.json" ] || {{ echo "$name is not deployed here; run: weave compose up" >&2; exit 1; }}
-cd "$directory"
-exec docker compose --project-name "$name" --project-directory "$directory" --env-file /dev/null \
-    --file "$directory/.weave/compose.json" "$@"
-"""
-"""Runs Compose with the further arguments. An adopted project's `.env` must not select other files or profiles."""
-_LIST_CONTAINERS = """
-ids=$(docker ps -aq --filter "label=com.docker.compose.project=$1" --filter label=com.docker.compose.oneoff=False)
-if [ -n "$ids" ]; then docker container inspect $ids; else echo []; fi
-"""
-_READ_DIRECTORY = f"""{_FIND_DIRECTORY}
 fail() {{ echo "$*" >&2; exit 1; }}
-if [ $# -gt 0 ] && [ ! -e "$link" ] && [ ! -L "$link" ]; then directory=$1; fi
-for used; do
-    [ -d "$used" ] || fail "the containers were started in $used, which does not exist on this host"
-    [ "$used" -ef "$directory" ] || fail "the project has two directories, $used and $directory"
-done
-[ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
-record={{}}
-[ ! -e "$directory/.weave/data.json" ] || record=$(cat "$directory/.weave/data.json")
-printf '%s\\n' "$directory" ~ "$record"
-echo $(ls "$directory/.weave/files" 2>/dev/null)
-[ ! -d "$directory/.weave/files" ] || printf deployed
+section() {{ printf '\\0%s\\n' "$1"; }}
+list() {{ docker ps -a --filter "label=com.docker.compose.project=$name" \
+    --filter label=com.docker.compose.oneoff=False "$@"; }}
+containers() {{
+    for attempt in 1 2 3; do
+        ids=$(list -q); [ -n "$ids" ] || {{ echo []; return; }}
+        if rows=$(docker container inspect $ids); then printf %s "$rows"; return; fi
+    done; return 1
+}}
+compose() {{
+    file=$1; shift
+    COMPOSE_IGNORE_ORPHANS=1 docker compose --project-name "$name" --project-directory "$directory" \
+        --env-file /dev/null --file "$file" "$@"
+}}
+has_lease() {{ [ -e lease ] && [ $(($(date +%s) - $(stat -c %Y lease))) -lt {LEASE_S} ]; }}
+fingerprint() {{ cat data.json 2>/dev/null | sha256sum; }}
+"""
+"""Takes the project's name from the first argument. An adopted project's `.env` must not select files or profiles.
+
+Another deployment can remove a container between `docker ps` and `docker container inspect`.
+"""
+COMPOSE = f"""{_FUNCTIONS}
+[ -e "$directory/.weave/compose.json" ] || fail "$name is not deployed here; run: weave compose up"
+cd "$directory"; compose "$directory/.weave/compose.json" "$@"
+"""
+"""Runs Compose with the current release and the further arguments."""
+_LIST_CONTAINERS = f"""{_FUNCTIONS}
+section containers; containers; section now; date +%s.%N
+section data.json; cat "$directory/.weave/data.json" 2>/dev/null || :
+[ -z "$1" ] || [ "$(cat "$directory/.weave/lock")" != "$1" ] || touch -c "$directory/.weave/lease"
+"""
+_READ_STATE = f"""{_FUNCTIONS}
+find_directory() {{
+    used=$(list --format '{{{{.Label "com.docker.compose.project.working_dir"}}}}')
+    [ -z "$used" ] || [ -e "$link" ] || [ -L "$link" ] || directory=$(printf '%s\\n' "$used" | head -n 1)
+    [ -z "$used" ] || printf '%s\\n' "$used" | while IFS= read -r other; do
+        [ -d "$other" ] || fail "the containers were started in $other, which does not exist on this host"
+        [ "$other" -ef "$directory" ] || fail "the project has two directories, $other and $directory"
+    done
+    [ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
+}}
+read_files() {{
+    if has_lease || ! flock -ns . true; then section lock; cat lock || :; fi
+    section fingerprint; fingerprint
+    for file in data.json started.json releases/*/*.json; do
+        [ ! -e "$file" ] || {{ section "$file"; cat "$file"; }}
+    done
+    [ -L compose.json ] || [ ! -e compose.json ] || {{ section releases/0/compose.json; cat compose.json; }}
+    [ -d files ] || return 0
+    section digests; ls files
+    section owners; find files -exec stat -c '%u %g %a %n' {{}} + || :
+    section checksums; find files -type f -exec sha256sum {{}} + || :
+}}
+describe() {{
+    if [ -f "$1" ] && [ "$2" = file ]; then sha256sum < "$1" | cut -c-64
+    elif [ ! -e "$1" ]; then echo missing
+    elif [ -d "$1" ] && [ -z "$(ls -A "$1" | head -n 1)" ]; then echo empty
+    else echo filled; fi
+}}
+read_state() {{
+    docker compose version >&2; find_directory
+    section directory; printf %s "$directory"; section home; printf %s ~
+    section fingerprint; printf '' | sha256sum
+    [ ! -d "$directory/.weave" ] || {{ cd "$directory/.weave"; read_files; }}
+    section containers; containers; section now; date +%s.%N
+    section networks; docker network inspect $(docker network ls -q)
+    section volumes; docker volume ls -q
+    for probe; do
+        section "probe $position"; position=$((position + 1)); kind=${{probe%%:*}}; source=${{probe#*:}}
+        case $kind:$source in
+        image:*) docker image inspect -- "$source" 2>/dev/null || : ;;
+        volume:*) if path=$(docker volume inspect -f '{{{{.Mountpoint}}}}' -- "${{source%%/*}}" 2>/dev/null)
+            then describe "$path${{source#"${{source%%/*}}"}}"; else echo missing; fi ;;
+        *:/*) describe "$source" "$kind" ;;
+        *:"~"*) describe "$(printf %s ~)${{source#?}}" "$kind" ;;
+        *) describe "$(realpath -ms "$directory/$source")" "$kind" ;;
+        esac
+    done
+}}
+position=0; runs_check=$1; shift
+output=$(mktemp -d); trap 'rm -r "$output"' EXIT
+weave report > "$output/report" & reporter=$!
+if [ -n "$runs_check" ] && [ -e "$directory/.weave/compose.json" ]; then weave check --json > "$output/check" & fi
+read_state "$@"; wait $reporter; wait
+cd "$output"; for file in *; do section "$file"; cat "$file"; done
 """
 _LIST_RULES = """
 if command -v iptables-save >/dev/null; then iptables-save; fi
 if command -v nft >/dev/null; then nft --stateless --terse list ruleset; fi
 """
-_LIST_NETWORKS = "docker compose version >&2; docker network inspect $(docker network ls -q)"
-_LIST_MISSING = 'for path; do if [ -e "$path" ]; then echo present; else echo missing; fi; done'
 _LIST_FILES = """
 if [ -d "$1" ]; then cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2"
 elif [ -e "$1" ]; then echo .; fi
 """
-_ENTER_PRIVATE_DIRECTORY = f"""
-link={PROJECTS}/$1; umask 022; mkdir -p {PROJECTS} "$2"; [ -e "$link" ] || ln -s "$2" "$link"
-cd -P "$2"; parent=$PWD; umask 077; mkdir -p .weave; cd -P .weave
-[ "$PWD" = "${{parent%/}}/.weave" ] && [ -O . ] || {{ echo "$2/.weave is a link, or is not root's" >&2; exit 1; }}
-chmod 700 .
+_VALIDATE = f'{_FUNCTIONS} directory=$1; compose - config --hash "*"'
+_LOCK = f"""{_FUNCTIONS}
+umask 022; mkdir -p {PROJECTS} "$1"; [ -e "$link" ] || ln -s "$1" "$link"
+cd -P "$1"; parent=$PWD; umask 077; mkdir -p .weave; cd -P .weave
+[ "$PWD" = "${{parent%/}}/.weave" ] && [ -O . ] || fail "$1/.weave is a link, or is not root's"
+chmod 700 .; exec 9<.
+flock -w 1 9 && ! has_lease && [ "$(fingerprint)" = "$3" ] || exit 0
+printf %s "$2" > lock; touch lease
+[ -L compose.json ] || [ ! -e compose.json ] || {{ mkdir -p releases/0; cp compose.json releases/0; }}
+echo locked
 """
-_UPLOAD = f"""{_ENTER_PRIVATE_DIRECTORY}
-rm -rf upload; mkdir -p files upload/files; tar -xpf - -C upload; [ -e upload/data.json ]
-for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${{copy#upload/}}" ] || mv "$copy" files/; done
-mv upload/compose.json upload/data.json .; rm -r upload
+_UNLOCK = 'cd "$1/.weave"; [ "$(cat lock)" != "$2" ] || rm -f lease'
+_DETACH = """
+cd -P "$1/.weave"; [ -O . ]; input=$(mktemp -p .); output=$(mktemp -p .)
+exec 4>"$input" 5<"$input" 6>"$output" 7<"$output"; rm "$input" "$output"
+cat >&4; [ "$(stat -Lc %s /proc/self/fd/5)" = "$2" ]; script=$3; shift 3
+status=0; setsid sh -ec "$script" sh "$@" <&5 >&6 2>&6 || status=$?
+cat <&7; exit $status
 """
-"""`data.json` is the last file of the archive, so an interrupted upload installs no partial copy."""
-_RECORD_DATA = f'{_ENTER_PRIVATE_DIRECTORY} printf %s "$3" > data.new; mv data.new data.json'
-_REMOVE_COPIES = 'cd "$1/.weave"; shift; for name; do rm -rf -- "./$name"; done'
+"""Stores the input, and runs a script only if the input is complete. The script writes to no pipe that can break."""
+_BEGIN_STEP = f"""{_FUNCTIONS}
+exec 9<.; flock -w {LEASE_S} 9 && [ "$(cat lock)" = "$1" ] || fail "$(cat lock) has taken over the lock"
+shift; trap 'touch -c "$directory/.weave/lease"' EXIT
+remove() {{
+    [ $# -gt 0 ] || return 0
+    hooks=$(cat); printf %s "$hooks" | compose - stop -- "$@"; printf %s "$hooks" | compose - rm --force -- "$@"
+}}
+"""
+_UPLOAD = """
+umask 077; rm -rf upload; mkdir -p files releases upload/files upload/release; tar -xpf - -C upload
+for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${copy#upload/}" ] || mv "$copy" files/; done
+rm -rf "releases/$1"; mv upload/release "releases/$1"; rm -r upload
+"""
+_PULL = 'file=$directory/.weave/releases/$1/compose.json; shift; compose "$file" pull --quiet -- "$@"'
+_REMOVE = """
+is_last=$1; shift; remove "$@"
+[ -z "$is_last" ] || docker network prune --force --filter "label=com.docker.compose.project=$name" >/dev/null
+"""
+_START = """
+file=$directory/.weave/releases/$1/compose.json; updated=$2; recreated=$3; removed=$4; jobs=$5; has_new_network=$6
+shift 6; remove $removed
+while [ $# -gt 0 ]; do
+    if [ -e "$1" ]; then
+        [ "$(sha256sum < "$1" | cut -c-64)" = "$3" ] || fail "$1 has changed during the deployment"
+        cat "files/$2" > "$1"
+    else mkdir -p "${1%/*}"; cp -p "files/$2" "$1"; fi
+    shift 3
+done
+up() { compose "$file" up --detach --no-deps --pull missing "$@" </dev/null; }
+start() { up "$@" || { [ -n "$has_new_network" ] && up "$@"; }; }
+status=0
+[ -z "$updated" ] || start -- $updated || status=$?
+[ -z "$recreated" ] || [ $status != 0 ] || start --force-recreate -- $recreated || status=$?
+(umask 077; containers > started.new; mv started.new started.json)
+[ $status = 0 ] || exit $status
+for job in $jobs; do
+    for id in $(list -q --filter "label=com.docker.compose.service=$job"); do docker wait "$id" >/dev/null; done
+done
+"""
+"""The router recreates a new network, and Compose can fail with "network not found" during that moment.
+
+A service's name has no space and no wildcard. A file is written in place, so it keeps its owner, mode and mounts.
+"""
+_WRITE_RECORD = """
+umask 077; cat > data.new; sync data.new; mv data.new data.json; rm -f started.json
+if [ -n "$1" ]; then ln -sfn "releases/$1/compose.json" compose.json; else rm -f compose.json; fi
+[ $# -gt 1 ] || exit 0
+for entry in releases/* files/*; do case " $2 " in *" $entry "*) ;; *) rm -rf -- "$entry" ;; esac; done
+"""
+_CHECK = "weave check --wait 120s --json"
 
 
 class ProjectHost:
-    """The steps of `weave compose` on one host. The constructor reads the host's state, and changes nothing."""
+    """The operations of `weave compose` on one host."""
 
-    def __init__(self, ssh: Host, project: Project) -> None:
+    def __init__(self, ssh: Host, project_name: str) -> None:
         self.ssh = ssh
-        self._project = project
-        report = ssh.read_json("read the router's report", "weave report")
-        containers = self.list_containers()
-        used = sorted({container.working_directory for container in containers})
-        lines = ssh.read("find the project's directory", _READ_DIRECTORY, project.name, *used).split("\n")
-        if len(lines) != 5:
-            raise EnvironmentFailure(f"{ssh.name}: cannot find the project's directory: its path has a line break")
-        networks = ssh.read_json("list the networks", _LIST_NETWORKS)
-        self.state = HostState(
-            report=report,
-            containers=containers,
-            directory=lines[0],
-            home=lines[1],
-            record=_EMPTY_RECORD | ssh.parse_json(f"read {lines[0]}/.weave/data.json", lines[2]),
-            digests=frozenset(lines[3].split()),
-            networks={network["Name"]: network for network in networks},
-            was_deployed=bool(lines[4]),
-        )
+        self.first_check: CheckReport | None = None
+        """The result of the `weave check` that `read_state` has run."""
+        self._name = project_name
+        self._directory = ""
+        self._owner = ""
+
+    def read_state(self, desired: Release, *, runs_check: bool = False) -> HostState:
+        """Read all that a plan needs with one command, including the images and the mounts of a release."""
+        probes = sorted(set(_list_probes(desired)))
+        arguments = (self._name, "1" * runs_check, *(f"{kind}:{source}" for kind, source in probes))
+        sections = self._read_sections("read the project's state", _READ_STATE, *arguments)
+        try:
+            state = _parse_state(self.ssh.name, sections, probes)
+            self.first_check = json.loads(sections.get("check", "").strip() or "null")
+        except (ValueError, LookupError, TypeError) as exc:
+            raise EnvironmentFailure(
+                f"{self.ssh.name}: cannot parse the project's state, or a file in its .weave/: {exc!r}"
+            ) from exc
+        self._directory = state.directory
+        return state
+
+    def list_containers(self) -> list[Container]:
+        """Return the project's containers, except those of `docker compose run`. This also renews the lease."""
+        step = "list the containers"
+        sections = self._read_sections(step, _LIST_CONTAINERS, self._name, self._owner)
+        record = self.ssh.parse_json(step, sections["data.json"] or "{}").get("record", {})
+        rows = self.ssh.parse_json(step, sections["containers"])
+        return [
+            replace(container, release=record["current"]) if container.id in record.get("verified", ()) else container
+            for container in (parse_container(row, float(sections["now"])) for row in rows)
+        ]
 
     def read_firewall_rules(self) -> str:
         """Return the output of `iptables-save` and `nft list ruleset`."""
         return self.ssh.read("read the firewall rules", _LIST_RULES)
 
-    def list_containers(self) -> list[Container]:
-        """Return the project's containers, except those of `docker compose run`."""
-        rows = self.ssh.read_json("list the containers", _LIST_CONTAINERS, self._project.name)
-        return list(map(parse_container, rows))
+    def list_files(self, path: str, limit: int) -> set[str]:
+        """Return the names of some files of a path, in the form that the entries of a copy have."""
+        files = self.ssh.read(f"list the files in {path}", _LIST_FILES, path, str(limit))
+        return {file.removeprefix(".") for file in files.splitlines()}
 
-    def select_missing(self, paths: Sequence[str]) -> set[str]:
-        """Return the paths that do not exist on the host."""
-        answers = self.ssh.read("check the sources of the mounts", _LIST_MISSING, *paths).split() if paths else []
-        return {path for path, answer in zip(paths, answers, strict=True) if answer == "missing"}
+    def validate(self, release: Release) -> dict[str, str]:
+        """Let the host's Compose load a release, and return its configuration hash of each service."""
+        step = "load the Compose file"
+        result = self.ssh.run(step, _VALIDATE, self._name, self._directory, stdin=format_model(release.model).encode())
+        return dict(line.partition(" ")[::2] for line in self.ssh.require_success(step, result).stdout.splitlines())
 
-    def list_hidden_files(self, bundle: Bundle) -> Iterator[str]:
-        """Describe the host's files that a new copy would hide: a service's data, or files that the copy lacks."""
-        for source, names in bundle.copied_sources.items():
-            path = self.state.resolve(source)
-            if path in self.state.record["copied"]:
-                continue
-            replaceable = set() if has_had_writer(self.state, path) else names
-            files = self.ssh.read(f"list the files in {path}", _LIST_FILES, path, str(len(names) + 1)).splitlines()
-            if hidden := {file.removeprefix(".") for file in files} - replaceable:
-                yield (
-                    f"{self.ssh.name} would mount your {source}, and hide the host's file {path + min(hidden)!r} "
-                    f"(to keep the host's files, mount {path} instead)"
-                )
+    def show_logs(self, container: Container) -> None:
+        """Print the last lines of a container's log."""
+        result = self.ssh.run("read a log", f'docker logs --tail {LOG_LINES} "$1" 2>&1', container.id)
+        self.ssh.say("\n".join(f"{container.name} | {line}" for line in result.stdout.splitlines()))
 
-    def upload(self, bundle: Bundle, record: DataRecord) -> None:
-        """Store the host's Compose file and its new copies. Running containers are not affected."""
-        unlisted = {container.service for container in self.state.containers} & self._project.unlisted
-        services = {**bundle.model["services"], **dict.fromkeys(sorted(unlisted), UNLISTED_SERVICE)}
-        texts = {
-            "compose.json": json.dumps({**bundle.model, "services": services}, indent=1, ensure_ascii=False),
-            "data.json": json.dumps(record),
-        }
-        archive = bundle.pack(texts, self.state.digests)
-        self.ssh.perform("upload the files", _UPLOAD, self._project.name, self.state.directory, stdin=archive)
+    def lock(self, owner: str, state: HostState) -> bool:
+        """Take the lock, unless another deployment has it, or has changed the record since `state`."""
+        self._owner = owner
+        return bool(self.ssh.read("take the lock", _LOCK, self._name, self._directory, owner, state.fingerprint))
 
-    def start(self, bundle: Bundle, new_networks: Sequence[Sequence[str]]) -> None:
-        """Create the external networks, and run `docker compose up`."""
-        for arguments in new_networks:
-            self.ssh.perform(f"create the network {arguments[-1]}", 'docker network create "$@"', *arguments)
-        step = "run docker compose up"
-        arguments = (self._project.name, "up", "--detach", "--remove-orphans")
-        result = self.ssh.attempt(step, COMPOSE, *arguments)
-        networks = {network["name"] for network in bundle.model.get("networks", {}).values()}
-        if result.status and not networks <= self.state.networks.keys():
-            # The router recreates a new network, and Compose can fail with "network not found" during that moment.
-            self.ssh.say(result.stderr)
-            result = self.ssh.attempt(f"{step} again", COMPOSE, *arguments)
-        self.ssh.say(self.ssh.require_success(step, result).stderr)
-        self._remove_unused_files(bundle.copies)
+    def unlock(self) -> None:
+        """Release the lock. A step that still runs keeps it until its end."""
+        self.ssh.read("release the lock", _UNLOCK, self._directory, self._owner)
 
-    def stop(self, record: DataRecord) -> None:
-        """Remove the project's containers and copies, except those of unlisted services. The data stays."""
-        if not self.state.services and not self.state.record["hosts"]:
-            return
-        name = self._project.name
-        self.ssh.read("record the directory", _RECORD_DATA, name, self.state.directory, json.dumps(record))
-        present = {container.service for container in self.state.containers}
-        stopped = sorted(present - self._project.unlisted)
-        if stopped:
-            script = 'name=$1; shift; docker compose --project-name "$name" down -- "$@"'
-            selection = stopped if len(stopped) < len(present) else ()
-            self.ssh.say(self.ssh.perform("run docker compose down", script, name, *selection).stderr)
-        self._remove_unused_files((), "compose.json")
+    def upload(self, number: int, archive: bytes) -> None:
+        """Store a release and its new copies."""
+        self._perform(f"upload release {number}", _UPLOAD, str(number), stdin=archive)
 
-    def wait_for(self, service: str, condition: str) -> None:
-        """Wait until the containers of a service meet a condition of `depends_on`."""
-        step = f"wait for {service} ({condition})"
-        self.ssh.say(step)
-        deadline = time.monotonic() + DEPENDENCY_TIMEOUT_S
-        with show_progress(f"{self.ssh.name}: {step}"):
-            while pending := [
-                row for row in self.list_containers() if row.service == service and not meets_condition(row, condition)
-            ]:
-                reason = next(filter(None, (describe_failed_dependency(row, condition) for row in pending)), "")
-                if reason or time.monotonic() >= deadline:
-                    reason = reason or f"it is not ready after {DEPENDENCY_TIMEOUT_S:.0f} s"
-                    raise EnvironmentFailure(f"{self.ssh.name}: cannot {step}: {reason}")
-                time.sleep(POLL_S)
+    def pull(self, number: int, services: Sequence[str]) -> None:
+        """Pull the images of some services."""
+        self._perform(f"pull the images of {', '.join(services)}", _PULL, str(number), *services)
 
-    def _remove_unused_files(self, wanted_digests: Collection[str], *others: str) -> None:
-        mounted = {
-            source.rpartition("/")[2] for container in self.list_containers() for source in container.bind_sources
-        }
-        unused = [f"files/{digest}" for digest in sorted(self.state.digests - {*wanted_digests, *mounted})]
-        if unused or others:
-            self.ssh.read("remove the old copies", _REMOVE_COPIES, self.state.directory, *unused, *others)
+    def create_network(self, arguments: Sequence[str]) -> None:
+        """Run `docker network create`."""
+        self._perform(f"create the network {arguments[-1]}", 'docker network create "$@"', *arguments)
+
+    def start(  # the parts of one step, which must not be interrupted
+        self,
+        number: int,
+        services: Collection[str],
+        *,
+        recreated: Collection[str],
+        has_new_network: bool = False,
+        jobs: Collection[str] = (),
+        removed: Mapping[str, Model] = frozendict(),
+        files: Sequence[tuple[str, str, str]] = (),
+    ) -> None:
+        """Remove some services, write files, start the services of a release, and wait for the jobs among them.
+
+        Each file has a path, the digest of its new content, and the SHA-256 that it must still have.
+        """
+        groups = (sorted(set(services) - set(recreated)), recreated, removed, jobs)
+        arguments = (str(number), *map(" ".join, groups), "1" * has_new_network, *(*file for file in files))
+        self._perform(f"start {', '.join(services)}", _START, *arguments, stdin=_format_hooks(removed))
+
+    def remove(self, services: Mapping[str, Model], *, removes_networks: bool) -> None:
+        """Stop and remove some services. Their definitions supply the hooks and the order."""
+        arguments = ("1" * removes_networks, *services)
+        self._perform(f"stop {', '.join(services)}", _REMOVE, *arguments, stdin=_format_hooks(services))
+
+    def write_record(self, record: Record, state: HostState, kept: Collection[str] | None = None) -> None:
+        """Replace the record. With `kept`, remove all other releases and copies."""
+        step = "write the record"
+        number = record.pending if record.current is None else record.current
+        arguments = ("" if number is None else str(number), *(() if kept is None else (" ".join(kept),)))
+        text = json.dumps(format_record(record, state))
+        self.ssh.require_success(step, self._run_step(step, _WRITE_RECORD, *arguments, stdin=text.encode()))
+
+    def check(self) -> CheckReport:
+        """Run `weave check` until nothing is starting."""
+        step = "run weave check"
+        result = self.ssh.attempt(step, _CHECK)
+        if not result.stdout:  # with a report, the status may be due to another project
+            self.ssh.require_success(step, result)
+        report: CheckReport = self.ssh.parse_json(step, result.stdout)
+        return report
+
+    def _read_sections(self, step: str, script: str, *arguments: str) -> dict[str, str]:
+        """Return a script's output by section. It has the containers' variables, so a failure does not print it."""
+        result = self.ssh.run(step, script, *arguments)
+        self.ssh.require_success(step, replace(result, stdout=""))
+        return dict(section.partition("\n")[::2] for section in result.stdout.split("\0")[1:])
+
+    def _perform(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> None:
+        self.ssh.require_success(step, self._run_step(step, script, *arguments, stdin=stdin, is_announced=True))
+
+    def _run_step(
+        self, step: str, script: str, *arguments: str, stdin: bytes = b"", is_announced: bool = False
+    ) -> Result:
+        argv = (self._directory, str(len(stdin)), _BEGIN_STEP + script, self._name, self._owner, *arguments)
+        if is_announced:
+            return self.ssh.attempt(step, _DETACH, *argv, stdin=stdin)
+        return self.ssh.run(step, _DETACH, *argv, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
+
+
+def format_model(model: Model) -> str:
+    """Return the text of a Compose file."""
+    return json.dumps(model, indent=1, ensure_ascii=False)
+
+
+def _format_hooks(services: Mapping[str, Model]) -> bytes:
+    """Return a Compose file with only what `docker compose stop` needs."""
+    reduced = {}
+    for name, service in services.items():
+        hooks = {"pre_stop": service["pre_stop"]} if "pre_stop" in service else {}
+        dependencies = [other for other in service.get("depends_on", ()) if other in services]
+        reduced[name] = {"image": "none", "depends_on": dependencies, **hooks}
+    return format_model({"services": reduced}).encode()
+
+
+def _list_probes(release: Release) -> Iterator[tuple[str, str]]:
+    files = {as_path(source) for facts in release.facts.values() for source in facts["files"]}
+    sources = {as_path(use.source) for use in list_file_uses(release.model, release.services)}
+    for name in release.services:
+        yield "image", release.image_of(name)
+        sources.update(mount.source for mount in release.mounts_of(name).values() if mount.source)
+    for source in sources:
+        if is_path(source):
+            yield "file" if source in files else "path", source
+        else:
+            yield "volume", source
+
+
+def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[str, str]]) -> HostState:
+    def load(name: str, default: str = "{}") -> Any:
+        return json.loads(sections.get(name, default))
+
+    numbers = [match[1] for name in sections if (match := re.fullmatch(r"releases/(\d+)/compose\.json", name))]
+    now = float(sections["now"])
+    state = HostState(
+        report=load("report"),
+        directory=sections["directory"].rstrip("/"),
+        home=sections["home"],
+        containers=[parse_container(row, now) for row in load("containers")],
+        last_started=[parse_container(row, now) for row in load("started.json", "[]")],
+        releases={
+            int(number): parse_release(
+                load(f"releases/{number}/compose.json"), load(f"releases/{number}/manifest.json")
+            )
+            for number in numbers
+        },
+        digests=frozenset(sections.get("digests", "").split()),
+        networks={network["Name"]: network for network in load("networks")},
+        volumes=frozenset(sections["volumes"].split()),
+        was_deployed="digests" in sections,
+        lock_owner=sections.get("lock", ""),
+        fingerprint=sections["fingerprint"].strip(),
+    )
+    images, contents = {}, {}
+    for position, (kind, source) in enumerate(probes):
+        result = sections[f"probe {position}"].strip()
+        if kind != "image":
+            contents[state.normalize(source)] = result
+        elif rows := json.loads(result or "[]"):
+            targets = (rows[0].get("Config") or {}).get("Volumes") or ()
+            images[source] = Image(rows[0]["Id"], frozenset(target.rstrip("/") for target in targets))
+    record = parse_record(load("data.json"), host, state)
+    known = (record.current, record.previous, record.pending)  # another directory is from an interrupted upload
+    releases = {number: release for number, release in state.releases.items() if number in known}
+    state = replace(state, record=record, releases=releases, images=images, contents=contents)
+    return replace(state, attributes={**record.attributes, **_parse_attributes(sections, state.current)})
+
+
+def _parse_attributes(sections: Mapping[str, str], release: Release) -> dict[str, Attributes]:
+    checksums = {}
+    for line in sections.get("checksums", "").split("\n"):
+        checksum, _, path = line.partition("  ")
+        checksums[path.replace("\\\\", "\\") if line.startswith("\\") else path] = checksum.removeprefix("\\")
+    entries = re.findall(r"^(\d+) (\d+) (\d+) files/([0-9a-f]+)(.*)$", sections.get("owners", ""), re.MULTILINE)
+    return {
+        slot + name: Attributes(checksums.get(f"files/{digest}{name}", ""), int(uid), int(gid), int(mode, 8) & 0o777)
+        for slot, used in release.list_copies().items()
+        for uid, gid, mode, digest, name in entries
+        if digest == used
+    }

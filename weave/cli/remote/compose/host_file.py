@@ -6,6 +6,7 @@ named by its digest, so an upload never changes a file that a running container 
 
 import hashlib
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
@@ -13,13 +14,13 @@ from pathlib import PurePath
 from typing import Any
 
 from weave.cli.remote.compose.project import Model, Project, unescape
+from weave.errors import LocalError
 
 COPIES = ".weave/files"
 """The directory of the copies, relative to the project's directory on the host."""
 DIGEST_LABEL = "x-weave.files"
 """Changes with a service's configs and secrets, which Compose's own configuration hash does not cover."""
-UNLISTED_SERVICE = {"image": "unlisted.invalid/unlisted", "profiles": ["unlisted"], "network_mode": "none"}
-"""Stands in for an unlisted service, because `--remove-orphans` keeps the containers of a disabled service."""
+_SECCOMP = re.compile(r"seccomp[=:](?!(?:unconfined|builtin)$)(.+)")
 _FILE_SECTIONS = ("configs", "secrets")
 
 
@@ -32,6 +33,8 @@ class LocalPath:
     """The absolute path without symbolic links."""
     is_file: bool
     is_directory: bool
+    has_files: bool = False
+    """A directory has more than placeholders such as `.gitkeep`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,33 +44,92 @@ class FileUse:
     service: str
     source: str
     """The path as the Compose file has it."""
-    is_writable: bool
-    is_bind_mount: bool
-    """False for a config or a secret."""
+    slot: str
+    """Identifies the use within its service: a mount's target, `configs/KEY`, `secrets/KEY` or `seccomp`."""
+    is_writable: bool = False
+    creates_directory: bool = False
+    """Docker creates the source if the host lacks it."""
+
+    @property
+    def key(self) -> str:
+        """Return the identity of the use in its project, `SERVICE:SLOT`."""
+        return f"{self.service}:{self.slot}"
+
+    @property
+    def is_bind_mount(self) -> bool:
+        """Return False for a config, a secret or a seccomp profile."""
+        return self.slot.startswith("/")
 
 
-def list_file_uses(project: Project, services: Collection[str]) -> Iterator[FileUse]:
-    """Yield the bind mounts, and the files of the configs and secrets, of some services."""
+@dataclass(frozen=True, slots=True)
+class VariableFile:
+    """A config or a secret whose content is an environment variable. Each owner and mode needs its own copy."""
+
+    variable: str
+    uid: int
+    gid: int
+    mode: int
+
+
+def list_file_uses(model: Model, services: Collection[str]) -> Iterator[FileUse]:
+    """Yield the bind mounts, and the files of the configs, secrets and seccomp profiles, of some services."""
     for name in services:
-        for mount in project.services[name].get("volumes", ()):
-            is_writable = not mount.get("read_only")
+        service = model["services"][name]
+        for mount in service.get("volumes", ()):
             if mount["type"] == "bind":
-                yield FileUse(name, unescape(mount["source"]), is_writable, is_bind_mount=True)
-        for _, _, definition in list_configs_and_secrets(project, name):
+                yield FileUse(
+                    name,
+                    unescape(mount["source"]),
+                    unescape(mount["target"]),
+                    is_writable=not mount.get("read_only"),
+                    creates_directory=mount.get("bind", {}).get("create_host_path", True),
+                )
+        for section, reference, definition in _list_configs_and_secrets(model, service):
             if "file" in definition:
-                yield FileUse(name, unescape(definition["file"]), is_writable=False, is_bind_mount=False)
+                yield FileUse(name, unescape(definition["file"]), f"{section}/{reference['source']}")
+        for match in filter(None, map(_SECCOMP.fullmatch, service.get("security_opt", ()))):
+            yield FileUse(name, unescape(match[1]), "seccomp")
 
 
-def list_configs_and_secrets(project: Project, service: str) -> Iterator[tuple[str, str, Model]]:
-    """Yield the section, the key and the definition of each config and secret of a service."""
+def list_variable_files(model: Model, services: Collection[str]) -> set[VariableFile]:
+    """Return the configs and secrets of some services that take their content from a variable."""
+    return {
+        _parse_variable_file(reference, definition)
+        for name in services
+        for _, reference, definition in _list_configs_and_secrets(model, model["services"][name])
+        if "environment" in definition
+    }
+
+
+def _parse_variable_file(reference: Model, definition: Model) -> VariableFile:
+    try:
+        uid, gid = int(reference.get("uid", 0)), int(reference.get("gid", 0))
+    except ValueError as exc:
+        raise LocalError(f"the uid and the gid of {reference['source']} should be numbers") from exc
+    return VariableFile(definition["environment"], uid, gid, reference.get("mode", 0o444))
+
+
+def _list_configs_and_secrets(model: Model, service: Model) -> Iterator[tuple[str, Any, Model]]:
+    """Yield the section, the reference and the definition of each config and secret of a service."""
     for section in _FILE_SECTIONS:
-        for reference in project.services[service].get(section, ()):
-            yield section, reference["source"], project.model[section][reference["source"]]
+        for reference in service.get(section, ()):
+            yield section, reference, model[section][reference["source"]]
+
+
+def list_resources(service: Model) -> Iterator[tuple[str, str]]:
+    """Yield the section and the key of each network, volume, config, secret and model that a service uses."""
+    for section in ("networks", "models"):
+        yield from ((section, key) for key in service.get(section, ()))
+    for section in _FILE_SECTIONS:
+        yield from ((section, reference["source"]) for reference in service.get(section, ()))
+    for mount in service.get("volumes", ()):
+        if mount["type"] == "volume" and mount.get("source"):
+            yield "volumes", mount["source"]
 
 
 def list_writable_sources(project: Project) -> set[str]:
     """Return the paths to which any service can write: bind mounts, and the devices of volumes that bind a path."""
-    mounts = {use.source for use in list_file_uses(project, project.services) if use.is_writable}
+    mounts = {use.source for use in list_file_uses(project.model, project.services) if use.is_writable}
     options = (volume.get("driver_opts", {}) for volume in project.model.get("volumes", {}).values())
     return mounts | {unescape(option["device"]) for option in options if "bind" in option.get("o", "")}
 
@@ -91,39 +153,49 @@ def select_copied_sources(project: Project, directory: PurePath, paths: Mapping[
         has_writer = any(overlaps(form, other) for form in forms for other in writable)
         return (path.is_file or path.is_directory) and path.resolved.is_relative_to(directory) and not has_writer
 
-    return {use.source for use in list_file_uses(project, project.services) if is_copied(paths[use.source])}
+    return {use.source for use in list_file_uses(project.model, project.services) if is_copied(paths[use.source])}
 
 
 def build_host_file(
-    project: Project, host: str, digests: Mapping[str, str], variable_digests: Mapping[str, str]
+    project: Project, host: str, active: Collection[str], digests: Mapping[str | VariableFile, str]
 ) -> dict[str, Any]:
-    """Return a host's Compose file.
+    """Return a host's Compose file. `digests` has the copy of each copied source, and of each variable.
 
-    `digests` has the copy of each copied source. `variable_digests` has the copy of each environment variable from
-    which a config or a secret takes its content.
+    Only inactive services keep their profiles, so the host needs no COMPOSE_PROFILES.
     """
     names = project.placement[host]
-    model: dict[str, Any] = {"name": project.name, "services": {}}
+    model: dict[str, Any] = {"services": {}}
     for name in names:
         service = model["services"][name] = _cut_service(project.services[name], names, digests)
+        if name in active:
+            service.pop("profiles", None)
+        for section, key in list_resources(service):
+            if section not in _FILE_SECTIONS:
+                definition = project.model[section][key]
+                definition = _add_default_driver(definition) if section == "networks" else definition
+                model.setdefault(section, {})[key] = definition
         definitions = []
-        for section, key, definition in list_configs_and_secrets(project, name):
-            definitions.append(_point_to_copy(definition, digests, variable_digests))
-            model.setdefault(section, {})[key] = definitions[-1]
+        for section, reference, definition in _list_configs_and_secrets(project.model, service):
+            definitions.append(_point_to_copy(reference, definition, digests))
+            model.setdefault(section, {})[reference["source"]] = definitions[-1]
         if definitions:
             digest = hashlib.sha256(json.dumps(definitions, sort_keys=True).encode()).hexdigest()
             service.setdefault("labels", {})[DIGEST_LABEL] = digest
-        for key in service.get("networks", ()):
-            model.setdefault("networks", {})[key] = _add_default_driver(project.model["networks"][key])
-        volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
-        for section, keys in (("volumes", volumes), ("models", service.get("models", ()))):
-            for key in filter(None, keys):
-                model.setdefault(section, {})[key] = project.model[section][key]
+        _protect_extension_keys(service)
     return model
 
 
-def _cut_service(original: Model, local_services: Collection[str], digests: Mapping[str, str]) -> dict[str, Any]:
-    service = {key: deepcopy(value) for key, value in original.items() if key not in ("profiles", "build", "develop")}
+def _protect_extension_keys(service: dict[str, Any]) -> None:
+    """Write labels and variables as a list if a name starts with `x-`, which in a mapping marks an extension."""
+    for key in ("labels", "environment"):
+        if any(name.startswith("x-") and name != DIGEST_LABEL for name in service.get(key, ())):
+            service[key] = [name if value is None else f"{name}={value}" for name, value in service[key].items()]
+
+
+def _cut_service(
+    original: Model, local_services: Collection[str], digests: Mapping[str | VariableFile, str]
+) -> dict[str, Any]:
+    service = {key: deepcopy(value) for key, value in original.items() if key not in ("build", "develop")}
     if service.get("pull_policy") == "build":
         del service["pull_policy"]
     dependencies = service.pop("depends_on", {})
@@ -132,14 +204,22 @@ def _cut_service(original: Model, local_services: Collection[str], digests: Mapp
     for mount in service.get("volumes", ()):
         if mount["type"] == "bind" and mount.get("read_only") and (digest := digests.get(unescape(mount["source"]))):
             mount["source"] = f"./{COPIES}/{digest}"
+    for index, option in enumerate(service.get("security_opt", ())):
+        if (match := _SECCOMP.fullmatch(option)) and (digest := digests.get(unescape(match[1]))):
+            service["security_opt"][index] = f"seccomp=./{COPIES}/{digest}"
     return service
 
 
-def _point_to_copy(definition: Model, digests: Mapping[str, str], variable_digests: Mapping[str, str]) -> Model:
+def _point_to_copy(reference: dict[str, Any], definition: Model, digests: Mapping[str | VariableFile, str]) -> Model:
+    """Return the definition of a copy. A reference with an owner or a mode is changed to a key of its own."""
     if "environment" in definition:
-        return {"name": definition["name"], "file": f"./{COPIES}/{variable_digests[definition['environment']]}"}
-    if digest := digests.get(unescape(definition.get("file", ""))):
-        return {**definition, "file": f"./{COPIES}/{digest}"}
+        digest = digests[_parse_variable_file(reference, definition)]
+        if attributes := [f"{key}{reference.pop(key)}" for key in ("uid", "gid", "mode") if key in reference]:
+            reference.setdefault("target", f"/{reference['source']}")  # only a config has no rendered target
+            reference["source"] = "-".join((reference["source"], *attributes))
+        return {"name": definition["name"], "file": f"./{COPIES}/{digest}"}
+    if file_digest := digests.get(unescape(definition.get("file", ""))):
+        return {**definition, "file": f"./{COPIES}/{file_digest}"}
     return definition
 
 

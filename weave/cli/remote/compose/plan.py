@@ -1,267 +1,480 @@
-"""Compare a project with the state of its hosts: networks, files, dependencies and the result. No I/O."""
+"""Compare the desired releases with the state of the hosts, and return steps and risks. No I/O.
 
-import posixpath
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass
-from itertools import product
-from typing import TypedDict
+`up`, `down` and `rollback` differ only in their `Intent`. A plan has three phases:
 
-from weave.api.check import CheckReport, FindingReport
+1. Preparation uploads the release and pulls images. It affects no container.
+2. The rollout starts services in waves, each on one host. A wave must work before the next one begins.
+3. The executor's commit makes the release the current one.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
 from weave.api.networks import NetworkReport
-from weave.api.report import Report
-from weave.api.severity import BROKEN
-from weave.api.workloads import endpoints_with_workloads
-from weave.cli.remote.compose.host_file import FileUse, LocalPath
-from weave.cli.remote.compose.project import Model, Project, is_data_mount
-from weave.cli.remote.reports import peer_name_of, require_one_network
+from weave.cli.remote.compose import data_guard, places, preconditions
+from weave.cli.remote.compose.data_guard import Guard, Risk
+from weave.cli.remote.compose.health import Goal
+from weave.cli.remote.compose.host_file import LocalPath
+from weave.cli.remote.compose.places import Places
+from weave.cli.remote.compose.project import Model, add_dependencies
+from weave.cli.remote.compose.release import Release, as_path
+from weave.cli.remote.compose.state import HostState, Place, Record, Registry
 from weave.errors import LocalError
-from weave.model.labels import COMPOSE_SERVICE
 
-PROJECTS = "/srv/weave"
-"""Has a directory for each new project, and a symbolic link to the directory of each adopted project."""
-_HEALTHY = "service_healthy"
+_GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}
+_REPLACING_ACTIONS = ("recreate", "update")
+_PULLS_ONLY_IF_MISSING = (None, "missing", "if_not_present", "never")
 
-Mounts = Mapping[str, str]
-"""The path or the volume's name of each mount with data, by target."""
-
-
-class DataRecord(TypedDict):
-    """What a host stores about the project's data. Unlike containers, this record outlasts `down`."""
-
-    services: Mapping[str, Mounts]
-    """The services that were deployed on this host, and have not moved."""
-    hosts: Sequence[str]
-    """All ssh destinations with data of the project, so that `up` notices a host that is no longer listed."""
-    copied: Sequence[str]
-    """The host's paths in whose place the services mount a copy."""
+type Unit = tuple[str, str]
+"""A host, and one of its services."""
 
 
 @dataclass(frozen=True, slots=True)
-class Container:
-    """A container of the project, in any state."""
+class Intent:
+    """What the operator asks for."""
 
-    id: str
-    service: str
-    working_directory: str
-    data: Mounts
-    bind_sources: tuple[str, ...]
-    status: str
-    """Docker's state, such as `running` or `exited`."""
-    exit_code: int
-    health: str
-    """Empty without a health check."""
+    releases: Mapping[str, Release]
+    """The desired release of each reachable host, in the order of deployment."""
+    skipped: Mapping[str, Collection[str]] = field(default_factory=dict)
+    """The services of the listed hosts that stay as they are."""
+    selected: Collection[str] = ()
+    """If not empty, only these services and their dependencies change."""
+    unmanaged: Collection[str] = ()
+    """The services whose containers are left alone."""
+    local_paths: Mapping[str, LocalPath] = field(default_factory=dict)
+    known_networks: Sequence[NetworkReport] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class HostState:
-    """What a host has of a project."""
+class Upload:
+    """Store the release on a host."""
 
-    report: Report
-    containers: Sequence[Container]
-    directory: str
-    """The project's directory, which may not exist yet."""
-    home: str
-    """What `~` means in a mount."""
-    record: DataRecord
-    digests: frozenset[str]
-    """The copies that the host has."""
-    networks: Mapping[str, Model]
-    """The output of `docker network inspect`, by name."""
-    was_deployed: bool = False
-    """`weave compose up` has uploaded the project to this host before."""
-
-    @property
-    def services(self) -> frozenset[str]:
-        """Return the services whose data is on this host."""
-        return frozenset(self.record["services"]).union(container.service for container in self.containers)
-
-    def data_of(self, service: str) -> dict[str, str]:
-        """Return the mounts with data, by target, that a service has on this host, or had before `down`."""
-        mounts = [container.data for container in self.containers if container.service == service]
-        mounts = mounts or [self.record["services"].get(service, {})]
-        return {target: source for mount in mounts for target, source in mount.items()}
-
-    def driver_of(self, network: Model) -> str:
-        """Return the driver that a network of the Compose file has on this host. `up` creates weave networks."""
-        driver = self.networks.get(network["name"], {}).get("Driver") if network.get("external") else None
-        return str(driver or network.get("driver", "weave"))
-
-    def resolve(self, source: str) -> str:
-        """Return the absolute path of a bind mount's source on this host."""
-        if source == "~" or source.startswith("~/"):
-            source = self.home + source[1:]
-        return posixpath.normpath(posixpath.join(self.directory, source))
+    host: str
 
 
-def parse_container(row: Model) -> Container:
-    """Parse the output of `docker inspect`."""
-    labels, state = row["Config"]["Labels"], row["State"]
-    mounts = row["Mounts"]
-    return Container(
-        id=row["Id"],
-        service=labels[COMPOSE_SERVICE],
-        working_directory=labels.get("com.docker.compose.project.working_dir", ""),
-        data={
-            mount["Destination"]: mount.get("Name") or mount["Source"]
-            for mount in mounts
-            if is_data_mount(mount["Type"], mount.get("Source", ""), is_writable=mount["RW"])
-        },
-        bind_sources=tuple(mount["Source"] for mount in mounts if mount["Type"] == "bind"),
-        status=state["Status"],
-        exit_code=state["ExitCode"],
-        health=(state.get("Health") or {}).get("Status", ""),
-    )
+@dataclass(frozen=True, slots=True)
+class Pull:
+    """Pull the images of some services."""
+
+    host: str
+    services: tuple[str, ...]
 
 
-def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) -> None:
-    """Raise `LocalError` if the hosts are not of one network, or if the project runs on a host that is not listed."""
-    require_one_network({host: state.report for host, state in states.items()})
-    listed = {peer_name_of(state.report) for state in states.values()}
-    others = {
-        endpoint["Peer"]: endpoint["NickName"] or endpoint["Peer"]
-        for state in states.values()
-        for endpoint, workload in endpoints_with_workloads(state.report)
-        if endpoint["Peer"] not in listed
-        and workload.project == project.name
-        and workload.workload_name.partition("/")[2] not in project.unlisted
+@dataclass(frozen=True, slots=True)
+class CreateNetwork:
+    """Create an external network."""
+
+    host: str
+    arguments: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Remove:
+    """Stop and remove the containers of some services. Their data stays."""
+
+    host: str
+    services: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Await:
+    """Wait until the containers of some services have reached their goals."""
+
+    host: str
+    goals: Mapping[str, Goal]
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """Create or replace the containers of some services, and wait for their goals."""
+
+    host: str
+    goals: Mapping[str, Goal]
+    removed: tuple[str, ...] = ()
+    """Services that go first, because their successors may need their ports or volumes."""
+    files: tuple[tuple[str, str], ...] = ()
+    """The source and the digest of each writable file to send."""
+    recreated: tuple[str, ...] = ()
+    """Services that need a new container, although Compose sees no change."""
+    restorable: tuple[str, ...] = ()
+    """Services without data, which return to the current release after a failure."""
+    followers: tuple[str, ...] = ()
+    """Services that must then be recreated, because they share a namespace with a restored service."""
+
+
+type Step = Upload | Pull | CreateNetwork | Remove | Await | Start
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """What happens to a service on a host, and why."""
+
+    action: str
+    reason: str = ""
+    is_forced: bool = False
+    """The service needs a new container, although Compose sees no change."""
+
+    def describe(self, service: str) -> str:
+        """Return a line of the printed plan."""
+        return f"{self.action} {service} ({self.reason})" if self.reason else f"{self.action} {service}"
+
+
+_KEEP = Change("keep")
+"""The containers are up to date, but weave has not yet seen them work."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The steps from the hosts' state to a release. Without `changes` and `preparation`, all is up to date."""
+
+    number: int | None
+    """The release's number; None if no host keeps a service."""
+    releases: Mapping[str, Release]
+    placement: Mapping[str, Collection[str]]
+    changes: Mapping[Unit, Change]
+    preparation: Sequence[Step]
+    rollout: Sequence[Step]
+    risks: Sequence[Risk]
+    places: Places
+    """Where the data is before the rollout."""
+    new_places: Places
+
+
+def make_plan(intent: Intent, states: Mapping[str, HostState], registry: Registry) -> Plan:
+    """Return the plan; raise `LocalError` if it cannot work. `registry` is the merge of all copies."""
+    return _Planner(intent, states, registry).plan()
+
+
+def select_rollback(states: Mapping[str, HostState], listed: Collection[str]) -> dict[str, Release]:
+    """Return the releases from before the last deployment, whether or not that one has finished."""
+    latest = max(_list_numbers(states), default=0)
+    numbers = {
+        host: max(
+            (number for number in state.releases if number < latest and number != state.record.pending), default=-1
+        )
+        for host, state in states.items()
     }
-    if len(others) > len(project.placement) - len(states):  # the peer names of skipped hosts are unknown
-        names = sorted(map(ascii, others.values()))
+    releases = {host: states[host].releases.get(number, Release()) for host, number in numbers.items()}
+    newest = releases[max(numbers, key=numbers.__getitem__)]
+    if max(numbers.values()) < 0:
+        raise LocalError("the hosts have no previous release")
+    unlisted = set(newest.hosts).difference(listed, (state.record.host for state in states.values()))
+    if unlisted:
         raise LocalError(
-            f"the project {project.name} also runs on {', '.join(names)}; add the ssh destination to x-weave.hosts, "
-            f"as in `{names[0][1:-1]}: []` to stop the project there. If that host has failed permanently, "
-            "remove it with `weave rmpeer`. If that is an unrelated project, rename this one"
+            f"the previous release also runs on {min(unlisted)}; add `{min(unlisted)}: []` to x-weave.hosts"
         )
+    for host in newest.hosts:
+        if numbers.get(host, 0) < 0:
+            raise LocalError(f"{host} lacks the previous release; restore your files, and run `weave compose up`")
+    return releases
 
 
-def require_connected_services(project: Project, host: str, state: HostState) -> None:
-    """Raise `LocalError` if a host's service shares only bridges with a service of other hosts.
-
-    On one host, Compose would connect the two services. A bridge ends at its host.
-    """
-    networks = project.model.get("networks", {})
-    bridges = {key for key, network in networks.items() if state.driver_of(network) == "bridge"}
-    local = project.placement[host]
-    for service, other in product(local, sorted(project.services.keys() - project.unlisted - {*local})):
-        shared = project.networks_of(service) & project.networks_of(other)
-        if shared and shared <= bridges:
-            raise LocalError(
-                f"{service} on {host} would not reach {other} on {', '.join(project.hosts_of(other))}, because the "
-                f"network {min(shared)} is a bridge; remove its `driver`, or attach both services to a weave network"
-            )
+def _list_numbers(states: Mapping[str, HostState]) -> list[int]:
+    records = [state.record for state in states.values()]
+    return [number for record in records for number in (record.current, record.pending) if number is not None]
 
 
-def check_missing_path(host: str, path_on_host: str, use: FileUse, local: LocalPath) -> str:
-    """Return a note about a source that is not copied and that a host lacks; raise `LocalError` if it is a file.
-
-    Docker would create a directory in the place of that file.
-    """
-    if use.is_writable and local.is_file:
-        raise LocalError(
-            f"{host} lacks the file {path_on_host}, which {use.service} mounts; weave copies no writable mount, so add "
-            "`:ro` to the mount, or create the file there"
-        )
-    if local.is_file or not use.is_bind_mount:
-        raise LocalError(
-            f"{host} lacks the file {path_on_host}, which {use.service} needs; weave copies only files that are in the "
-            "project's directory and in no writable mount, so move the file, or create it there"
-        )
-    return f"{path_on_host} starts empty: {use.source} is not copied" if local.is_directory else ""
+def begin_record(plan: Plan, host: str, state: HostState, registry: Registry) -> Record:
+    """Return a host's record during the rollout, and after its failure."""
+    record = state.record
+    pending = record.pending if plan.number in (None, record.current) else plan.number
+    return replace(record, host=host, registry=registry, pending=pending, files=data_guard.list_deployed_files(state))
 
 
-def plan_external_networks(
-    host: str, model: Model, states: Mapping[str, HostState], known: Sequence[NetworkReport]
-) -> list[list[str]]:
-    """Return the arguments of `docker network create` for each external network that a host lacks.
-
-    Raise `LocalError` if weave does not know such a network, or if a bridge has the name of a weave network.
-    """
-    commands = []
-    for key, network in model.get("networks", {}).items():
-        name = network["name"]
-        existing = states[host].networks.get(name)
-        if existing is not None and (existing["Driver"], network.get("driver")) == ("bridge", "weave"):
-            raise LocalError(
-                f"the network {name} on {host} is a bridge; to replace it by a weave network, run `weave compose down` "
-                "first, which keeps the data, but detaches anonymous volumes"
-            )
-        if existing is not None or not network.get("external"):
-            continue
-        rows = [row for row in known if (row["Name"], row["Scope"]) == (name, "global")]
-        if not rows:
-            raise LocalError(
-                f"{host} lacks the external network {name}, and no other host has a weave network of that name; "
-                f"create it on one host: docker network create -d weave --opt subnet=own {name}"
-            )
-        attachments = [service.get("networks", {}).get(key) or {} for service in model["services"].values()]
-        has_static_ip = any("ipv4_address" in attachment for attachment in attachments)
-        namesakes = [state.networks[name] for state in states.values() if name in state.networks]
-        commands.append([*_network_options(rows[0]["Subnets"], namesakes, has_static_ip=has_static_ip), "--", name])
-    return commands
-
-
-def _network_options(subnets: Sequence[str], namesakes: Collection[Model], *, has_static_ip: bool) -> Iterator[str]:
-    yield from ("--driver=weave", f"--opt=subnet={'own' if subnets else 'common'}")
-    if has_static_ip:
-        yield from ("--ipam-driver=weave", *(f"--subnet={subnet}" for subnet in subnets))
-    if any(network["Internal"] for network in namesakes):
-        yield "--internal"
-    if any(":" in subnet for subnet in subnets):
-        yield from ("--ipv6", "--ipam-driver=weave")
-
-
-def list_awaited_dependencies(
-    project: Project, host: str, started_hosts: Collection[str]
-) -> list[tuple[str, str, str]]:
-    """Return the host, the service and the condition of each dependency that needs more than the order of the hosts."""
-    return sorted(
-        {
-            (other, dependency, options["condition"])
-            for _, dependency, options in project.remote_dependencies(host)
-            for other in project.hosts_of(dependency)
-            if other in started_hosts and options["condition"] != "service_started"
-        }
+def commit_record(plan: Plan, state: HostState, record: Record) -> Record:
+    """Return a host's record after the rollout. `state` has the new containers; `record` is from `begin_record`."""
+    if plan.number is None:
+        return replace(record, current=None, previous=None, pending=None, verified=(), attributes=state.attributes)
+    release = plan.releases[record.host]
+    facts = [release.facts[name] for name in release.active]
+    copied = {state.resolve(as_path(source)) for service in facts for source in service["copied"].values()}
+    files = {as_path(source): file["sha256"] for service in facts for source, file in service["files"].items()}
+    return replace(
+        record,
+        current=plan.number,
+        previous=record.previous if plan.number == record.current else record.current,
+        pending=None,
+        verified=sorted(
+            container.id
+            for container in state.containers
+            if container.service in release.active
+            and (container.id in record.verified or (record.host, container.service) in plan.changes)
+        ),
+        copied=sorted(copied),
+        files={**record.files, **files},
+        attributes={},
     )
 
 
-def meets_condition(container: Container, condition: str) -> bool:
-    """Return whether a container meets `service_healthy`, or else `service_completed_successfully`."""
-    if condition == _HEALTHY:
-        return (container.status, container.health) == ("running", "healthy")
-    return (container.status, container.exit_code) == ("exited", 0)
+class _Planner:
+    def __init__(self, intent: Intent, states: Mapping[str, HostState], registry: Registry) -> None:
+        self._intent = intent
+        self._states = states
+        self._places = places.locate(registry, states)
+        self._dependencies = {
+            name: release.facts[name]["depends_on"] for release in intent.releases.values() for name in release.active
+        }
+        self._jobs = {
+            name
+            for edges in self._dependencies.values()
+            for name, edge in edges.items()
+            if _GOALS.get(edge["condition"]) is Goal.COMPLETED
+        }
+        self._scope = add_dependencies(intent.selected, self._dependencies)
+        self._releases = self._complete_releases()
+        self._units = [
+            (host, name) for host, release in self._releases.items() for name in release.active if self._concerns(name)
+        ]
+        self._changes = self._find_changes()
+        self._departed = {host: self._list_departed(host) for host in states}
+
+    def plan(self) -> Plan:
+        placement = {**self._intent.skipped, **{host: release.services for host, release in self._releases.items()}}
+        guard = Guard(self._releases, self._states, self._places, placement)
+        started = [unit for unit, change in self._changes.items() if change != _KEEP]
+        risks: list[Risk] = []
+        new_places: dict[str, set[Place]] = {host: set() for host in self._states}
+        for host, name in self._units:
+            release, state = self._releases[host], self._states[host]
+            if (host, name) in started:
+                preconditions.require_sources(host, release, name, state, self._intent.local_paths)
+                risks += guard.list_risks(host, name)
+                known = {place[:3] for place in self._places[host]}
+                new_places[host] |= {new for new in places.list_desired(release, name, state) if new[:3] not in known}
+            risks += data_guard.list_file_risks(host, release, name, state, self._intent.local_paths)
+        number = self._choose_number()
+        removals = {(host, name): Change("remove") for host, names in self._departed.items() for name in names}
+        return Plan(
+            number=number,
+            releases=self._releases,
+            placement=placement,
+            changes=self._changes | removals,
+            preparation=list(self._prepare(number)),
+            rollout=list(self._roll_out(started)),
+            risks=list(dict.fromkeys(risks)),
+            places=self._places,
+            new_places=new_places,
+        )
+
+    def _concerns(self, service: str) -> bool:
+        return not self._scope or service in self._scope
+
+    def _complete_releases(self) -> dict[str, Release]:
+        releases = {}
+        for host, desired in self._intent.releases.items():
+            state = self._states[host]
+            release = state.current.with_services_of(desired, self._scope) if self._scope else desired
+            releases[host] = places.attach_anonymous_volumes(release, self._places[host], state)
+        hosts = {host for host, release in releases.items() if release.services}
+        hosts.update(host for host, services in self._intent.skipped.items() if services)
+        return {host: replace(release, hosts=tuple(sorted(hosts))) for host, release in releases.items()}
+
+    def _choose_number(self) -> int | None:
+        """Reuse the number of an equal release, so that a repeated `up` keeps the previous release."""
+        if not any(release.services for release in self._releases.values()) and not self._scope:
+            return None
+        numbers = _list_numbers(self._states)
+        currents = [state.record.current for state in self._states.values() if state.record.current is not None]
+        for number in (*sorted(currents)[-1:], *sorted(numbers)[-1:]):
+            stored = {host: state.releases[number] for host, state in self._states.items() if number in state.releases}
+            if number and stored and all(self._releases[host] == release for host, release in stored.items()):
+                return number
+        return max(numbers, default=0) + 1
+
+    def _find_changes(self) -> dict[Unit, Change]:
+        changes = {unit: change for unit in self._units if (change := self._compare(*unit))}
+        for host, name in self._order(self._units):
+            for dependency, edge in self._dependencies[name].items():
+                is_replaced = changes.get((host, dependency), _KEEP).action in _REPLACING_ACTIONS
+                is_replaced |= self._was_replaced_later(host, dependency, name)
+                if edge.get("restart") and is_replaced and changes.get((host, name), _KEEP) == _KEEP:
+                    changes[host, name] = Change("recreate", f"{dependency} is recreated", is_forced=True)
+        if any(change != _KEEP for change in changes.values()):  # as in Compose, each update runs the jobs
+            jobs = [unit for unit in self._units if unit[1] in self._jobs and changes.get(unit, _KEEP) == _KEEP]
+            changes |= dict.fromkeys(jobs, Change("run"))
+        return changes
+
+    def _was_replaced_later(self, host: str, dependency: str, name: str) -> bool:
+        """Return whether an unfinished deployment has replaced a dependency, but not yet the dependent service."""
+        state = self._states[host]
+        return state.record.pending is not None and any(
+            new.id not in state.record.verified and new.release and (new.uptime_s or 0) < (old.uptime_s or 0)
+            for new in state.containers_of(dependency)
+            for old in state.containers_of(name)
+        )
+
+    def _compare(self, host: str, name: str) -> Change | None:
+        """Return what a service needs; None if its containers are up to date, and were seen to work."""
+        release, state = self._releases[host], self._states[host]
+        containers = state.containers_of(name)
+        if not containers:
+            return Change("create") if release.scale_of(name) else None
+        if outdated := data_guard.compare_writable_files(release, name, state)[0]:
+            return Change("recreate", f"{', '.join(outdated)} changed", is_forced=True)
+        parts = release.list_changes(name, state.current) if name in state.current.services else []
+        is_verified = not parts and all(container.id in state.record.verified for container in containers)
+        has_hash = all(container.config_hash == state.config_hashes.get(name) for container in containers)
+        if not is_verified and (not has_hash or self._has_changed_network(host)):
+            return (
+                Change("recreate", f"{', '.join(parts)} changed")
+                if parts
+                else Change("update", "differs from the release")
+            )
+        image = state.images.get(release.image_of(name))
+        if image is None or any(container.image_id != image.id for container in containers):
+            return Change("recreate", "image changed")
+        if len(containers) != release.scale_of(name):
+            return Change("scale")
+        has_completed = name in self._jobs and all((row.status, row.exit_code) == ("exited", 0) for row in containers)
+        if not has_completed and not all(container.is_live for container in containers):
+            return Change("start")
+        return None if is_verified and (has_completed or all(row.is_working for row in containers)) else _KEEP
+
+    def _has_changed_network(self, host: str) -> bool:
+        old: Model = self._states[host].current.model.get("networks", {})
+        new: Model = self._releases[host].model.get("networks", {})
+        return any(_omit_empty(old[key]) != _omit_empty(new[key]) for key in old.keys() & new.keys())
+
+    def _list_departed(self, host: str) -> list[str]:
+        present = {container.service for container in self._states[host].containers}
+        return sorted(filter(self._concerns, present.difference(self._releases[host].services, self._intent.unmanaged)))
+
+    def _prepare(self, number: int | None) -> Iterator[Step]:
+        for host, release in self._releases.items():
+            state = self._states[host]
+            if (
+                number is not None
+                and number not in state.releases
+                and (release.services or state.containers or state.record.host)
+            ):
+                yield Upload(host)
+            pulled = [
+                name
+                for name in release.active
+                if (host, name) in self._units
+                and release.scale_of(name)
+                and (
+                    release.image_of(name) not in state.images
+                    or release.services[name].get("pull_policy") not in _PULLS_ONLY_IF_MISSING
+                )
+            ]
+            if pulled:
+                yield Pull(host, tuple(pulled))
+            known = self._intent.known_networks
+            for arguments in preconditions.plan_external_networks(host, release.model, self._states, known):
+                yield CreateNetwork(host, tuple(arguments))
+
+    def _list_needs(self, host: str, name: str) -> Iterator[tuple[Unit, Model]]:
+        """Yield the dependencies of a service. Of a replicated service, it needs the local replica if there is one."""
+        for dependency, edge in self._dependencies[name].items():
+            hosts = [other for other, release in self._releases.items() if dependency in release.active]
+            is_local = host in hosts and dependency not in self._jobs
+            yield from (((other, dependency), edge) for other in ([host] if is_local else hosts))
+
+    def _order(self, units: Sequence[Unit]) -> list[Unit]:
+        return [unit for wave in self._list_waves(units) for unit in wave]
+
+    def _list_waves(self, units: Sequence[Unit]) -> Iterator[list[Unit]]:
+        """Yield groups of services of one host. Each follows its dependencies, and otherwise the order of the hosts."""
+        pending = list(units)
+        while pending:
+            ready = [unit for unit in pending if not self._depends_on_any(unit, pending)] or pending
+            host = ready[0][0]
+            wave = [unit for unit in ready if unit[0] == host]
+            if self._has_changed_network(host):  # Compose can replace a network only together with all its services
+                wave = [unit for unit in pending if unit[0] == host]
+            else:  # a step waits for its jobs, which must not delay the check of other services
+                wave = [unit for unit in wave if unit[1] not in self._jobs] or wave
+            yield wave
+            pending = [unit for unit in pending if unit not in wave]
+
+    def _depends_on_any(self, unit: Unit, others: Collection[Unit]) -> bool:
+        return any(needed in others for needed, _ in self._list_needs(*unit))
+
+    def _roll_out(self, started: Collection[Unit]) -> Iterator[Step]:
+        departed = {host: list(names) for host, names in self._departed.items()}
+        for wave in self._list_waves(self._units):
+            host = wave[0][0]
+            if kept := [name for _, name in wave if self._changes.get((host, name)) == _KEEP]:
+                yield Await(host, {name: self._choose_goal(name) for name in kept})
+            names = [name for _, name in wave if (host, name) in started]
+            if not names:
+                continue
+            yield from self._await_dependencies(host, names)
+            for old_host, old_names in departed.items():  # a service that moves with its data never runs twice
+                if moved := [name for name in names if name in old_names and self._has_data(old_host, name)]:
+                    departed[old_host] = [name for name in old_names if name not in moved]
+                    yield Remove(old_host, tuple(moved))
+            removed = [] if self._jobs.issuperset(names) else [n for n in departed[host] if self._may_conflict(host, n)]
+            departed[host] = [name for name in departed[host] if name not in removed]
+            yield self._start(host, names, removed)
+        for host in self._releases:
+            if changed := [name for other, name in self._changes if other == host]:
+                yield Await(host, dict.fromkeys(changed, Goal.SETTLED))
+        yield from (Remove(host, tuple(departed[host])) for host in reversed(list(self._releases)) if departed[host])
+
+    def _await_dependencies(self, host: str, names: Sequence[str]) -> Iterator[Await]:
+        goals: dict[str, dict[str, Goal]] = {}
+        for name in names:
+            for (other, dependency), edge in self._list_needs(host, name):
+                is_awaited = edge.get("required", True) or (other, dependency) in self._changes
+                if edge["condition"] in _GOALS and is_awaited and not (other == host and dependency in names):
+                    goals.setdefault(other, {})[dependency] = _GOALS[edge["condition"]]
+        return (Await(other, own) for other, own in goals.items())
+
+    def _start(self, host: str, names: Sequence[str], removed: Sequence[str]) -> Start:
+        release, state = self._releases[host], self._states[host]
+        files = {
+            (as_path(source), release.facts[name]["files"][source]["digest"])
+            for name in names
+            for source in data_guard.compare_writable_files(release, name, state)[0]
+        }
+        restorable = [
+            name
+            for name in names
+            if name in state.current.active
+            and name not in self._jobs
+            and self._changes[host, name].action in _REPLACING_ACTIONS
+            and not self._has_data(host, name)
+            and not places.list_desired(release, name, state)
+            and not places.list_desired(state.current, name, state)
+        ]
+        followers = [
+            name
+            for name in state.current.active
+            if state.current.services[name].get("network_mode", "").partition("service:")[2] in restorable
+            and name not in names
+            and any(container.id in state.record.verified for container in state.containers_of(name))
+        ]
+        return Start(
+            host,
+            {name: self._choose_goal(name) for name in names},
+            removed=tuple(removed),
+            files=tuple(sorted(files)),
+            recreated=tuple(name for name in names if self._changes[host, name].is_forced),
+            restorable=tuple(restorable),
+            followers=tuple(followers),
+        )
+
+    def _choose_goal(self, name: str) -> Goal:
+        """Demand a working container only where one can be lost. A new cluster, for one, needs all its members."""
+        if name in self._jobs:
+            return Goal.COMPLETED
+        containers = [container for state in self._states.values() for container in state.containers_of(name)]
+        is_serving = any(container.is_working and container.health != "starting" for container in containers)
+        return Goal.WORKING if is_serving else Goal.STARTED
+
+    def _has_data(self, host: str, name: str) -> bool:
+        return any(place.service == name for place in self._places[host])
+
+    def _may_conflict(self, host: str, name: str) -> bool:
+        """Return False for a departed service that can serve until another host has taken it over."""
+        old = self._states[host].current.services.get(name)
+        is_moving = any(name in release.active for release in self._releases.values())
+        is_exclusive = old is None or old.keys() & {"ports", "container_name", "network_mode"}
+        return not is_moving or bool(is_exclusive) or self._has_data(host, name)
 
 
-def describe_failed_dependency(container: Container, condition: str) -> str:
-    """Return why a container will not meet a condition of `depends_on`; empty if it still may."""
-    if condition == _HEALTHY and not container.health:
-        return f"{container.service} has no health check"
-    if condition == _HEALTHY and container.status == "exited":
-        return f"{container.service} has exited"
-    return "" if container.status == "restarting" else describe_failure(container)
-
-
-def describe_failure(container: Container, *, has_wait_expired: bool = False) -> str:
-    """Return why a container of a deployed service does not work, or an empty string."""
-    if container.status in ("restarting", "dead"):
-        return f"{container.service} is {container.status}"
-    if container.status == "exited" and container.exit_code:
-        return f"{container.service} has exited with status {container.exit_code}"
-    if container.status == "running" and container.health == "unhealthy":
-        return f"{container.service} is unhealthy"
-    is_late = has_wait_expired and container.status == "running" and container.health == "starting"
-    return f"{container.service} is still starting" if is_late else ""
-
-
-def fails_deployment(finding: FindingReport) -> bool:
-    """Return whether a finding of `weave check --wait` makes that command fail."""
-    return finding["State"] == BROKEN or bool(finding.get("Starting"))
-
-
-def select_findings(report: CheckReport, container_ids: Set[str]) -> list[FindingReport]:
-    """Return the findings about a project's containers, or about their labels, sites, services or ports."""
-    return [
-        row
-        for row in report["Findings"]
-        if not container_ids.isdisjoint(row.get("Affected", ()))
-        or ("Container" in row and row["Container"]["ID"] in container_ids)
-    ]
+def _omit_empty(definition: Model) -> Model:
+    """Omit the empty values that only some of Compose's output formats have."""
+    return {key: value for key, value in definition.items() if value}

@@ -1,11 +1,10 @@
 """A rendered Compose project, and the placement of its services by `x-weave`. No I/O.
 
-The model is the JSON of `docker compose config`, in which each `$` is doubled and relative paths stay relative.
+The model is the output of `docker compose config`, in which each `$` is doubled and relative paths stay relative.
 """
 
-import posixpath
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from weave.cli.common import suggest_similar_name
@@ -14,7 +13,6 @@ from weave.errors import LocalError
 Model = Mapping[str, Any]
 """A mapping of a Compose file."""
 EXAMPLE = "x-weave: {hosts: {home2: [db], home1: [web]}}"
-_SYSTEM_DIRECTORIES = ("/dev/", "/proc/", "/sys/", "/run/", "/var/run/", "/etc/localtime/", "/etc/timezone/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +21,10 @@ class Project:
 
     model: Model
     placement: Mapping[str, tuple[str, ...]]
+    inactive: frozenset[str] = frozenset()
+    """The services whose profiles are not enabled. The model has only those that a host lists."""
+    errors: Mapping[str, str] = field(default_factory=dict)
+    """Why Compose cannot render a listed, inactive service. Such a service is not placed."""
 
     @property
     def name(self) -> str:
@@ -31,14 +33,14 @@ class Project:
 
     @property
     def services(self) -> Mapping[str, Model]:
-        """Return all services, including those that no host lists."""
+        """Return the rendered services."""
         return self.model.get("services") or {}
 
     @property
     def unlisted(self) -> frozenset[str]:
         """Return the services with a profile that no host lists, which weave neither starts nor removes."""
         optional = (name for name, service in self.services.items() if service.get("profiles"))
-        return frozenset(optional).difference(*self.placement.values())
+        return self.inactive.union(optional).difference(*self.placement.values())
 
     def hosts_of(self, service: str) -> list[str]:
         """Return the hosts that list a service."""
@@ -48,46 +50,43 @@ class Project:
         """Return the keys of a service's networks."""
         return set(self.services[service].get("networks", ()))
 
-    def remote_dependencies(self, host: str) -> Iterator[tuple[str, str, Model]]:
-        """Yield each service of a host that depends on a service of other hosts, that dependency, and its options."""
-        for service in self.placement[host]:
-            for dependency, options in self.services[service].get("depends_on", {}).items():
-                if dependency not in self.placement[host]:
-                    yield service, dependency, options
-
-    def data_mounts(self, service: str) -> dict[str, str]:
-        """Return the path or the volume's name of each mount in which a service can store data, by target."""
-        mounts = {}
-        for mount in self.services[service].get("volumes", ()):
-            source = unescape(mount.get("source", ""))
-            if is_data_mount(mount["type"], source, is_writable=not mount.get("read_only")):
-                volume = self.model["volumes"][source] if mount["type"] == "volume" and source else {}
-                mounts[posixpath.normpath(unescape(mount["target"]))] = volume.get("name", source)
-        return mounts
-
-    def local_volume_of(self, mount: Model) -> str:
-        """Return the name or the relative path of a mount's source, if each host has its own copy; otherwise "".
-
-        An external volume, a volume with a driver, or an absolute path may be on a file server.
-        """
-        source = unescape(mount.get("source", ""))
-        if mount["type"] == "bind" and not source.startswith(("/", "~")):
-            return f"./{posixpath.normpath(source)}"
-        if mount["type"] != "volume" or not source:
-            return ""
-        volume = self.model["volumes"][source]
-        may_be_remote = volume.get("external") or volume.get("driver_opts") or volume.get("driver", "local") != "local"
-        return "" if may_be_remote else str(volume["name"])
-
 
 def unescape(text: str) -> str:
     """Return a string of the model as Compose uses it."""
     return text.replace("$$", "$")
 
 
-def is_data_mount(kind: str, source: str, *, is_writable: bool) -> bool:
-    """Return whether a mount can store data, unlike a device or Docker's socket."""
-    return is_writable and kind in ("bind", "volume") and not f"{source}/".startswith(_SYSTEM_DIRECTORIES)
+def add_dependencies(services: Iterable[str], dependencies: Mapping[str, Model]) -> set[str]:
+    """Return some services with all that they require. `dependencies` has the `depends_on` of each service."""
+    result, pending = set(), list(services)
+    while pending:
+        if (service := pending.pop()) not in result:
+            result.add(service)
+            pending += (name for name, edge in dependencies.get(service, {}).items() if edge.get("required", True))
+    return result
+
+
+def select_active(
+    project: Project, running: Collection[str], selected: Collection[str], hosts: Collection[str]
+) -> set[str]:
+    """Return the listed services that are enabled, running or selected, with their dependencies."""
+    for service, error in project.errors.items():
+        if service in running or service in selected:
+            raise LocalError(f"`docker compose config` cannot render the service {service}: {error}")
+    listed = {service for services in project.placement.values() for service in services}
+    roots = {name for name in listed if name not in project.inactive or name in running or name in selected}
+    active = add_dependencies(roots, {name: project.services[name].get("depends_on", {}) for name in listed})
+    if unlisted := sorted(active - listed):
+        raise LocalError(f"another service depends on {unlisted[0]}; list {unlisted[0]} in x-weave.hosts")
+    for host in hosts:
+        services = project.placement[host]
+        if services and active.isdisjoint(services) and not selected:
+            profiles = ",".join(sorted({project.services[name]["profiles"][0] for name in services}))
+            raise LocalError(
+                f"all services of {host} have inactive profiles; set COMPOSE_PROFILES={profiles} in .env, "
+                "or remove the profiles"
+            )
+    return active
 
 
 def parse_project(model: Model, host_lists: Sequence[Sequence[str]]) -> Project:
@@ -112,7 +111,7 @@ def parse_project(model: Model, host_lists: Sequence[Sequence[str]]) -> Project:
 
 
 def require_deployable(project: Project) -> None:
-    """Raise `LocalError` unless each host can start its services, in the listed order."""
+    """Raise `LocalError` unless each host can start its services."""
     for host, services in project.placement.items():
         for service in services:
             if service not in project.services:
@@ -124,7 +123,6 @@ def require_deployable(project: Project) -> None:
     for host, services in project.placement.items():
         for service in services:
             _require_runs_on(project, service, host)
-        _require_dependencies_first(project, host)
 
 
 def _require_runs_on(project: Project, name: str, host: str) -> None:
@@ -143,17 +141,4 @@ def _require_runs_on(project: Project, name: str, host: str) -> None:
         if target in project.services and target not in project.placement[host]:
             raise LocalError(
                 f"{key} of the service {name} works only within one host, but {host} does not list {target}"
-            )
-
-
-def _require_dependencies_first(project: Project, host: str) -> None:
-    order = list(project.placement)
-    earlier_hosts = set(order[: order.index(host)])
-    for service, dependency, options in project.remote_dependencies(host):
-        hosts = project.hosts_of(dependency)
-        if options.get("required", True) and earlier_hosts.isdisjoint(hosts):
-            fix = f"list {hosts[0]} before {host}" if hosts else f"list {dependency}"
-            raise LocalError(
-                f"{service} on {host} depends on {dependency}, which no earlier host starts; {fix} in x-weave.hosts. "
-                "If the hosts depend on each other, add `required: false` to one dependency"
             )

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator, Mapping
 
 from weave.api.ignored_labels import find_misspelt_policy_labels
 from weave.api.sites import SITE_LABEL, is_traefik_enabled
-from weave.cli.remote.compose.plan import HostState
 from weave.cli.remote.compose.project import Model, Project
+from weave.cli.remote.compose.state import HostState
 from weave.features.traffic.sites.traefik.access_control import find_login_typo, has_login_for_site_label
 from weave.model.addresses import IPNetwork, ip_network, is_address
 from weave.model.policy_labels import POLICY_LABELS

@@ -6,11 +6,15 @@ import re
 import subprocess
 import tempfile
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
-import yaml
+import click
+from yaml import YAMLError
 
+from weave.cli.remote.compose import dialect
 from weave.cli.remote.compose.project import Model, Project, parse_project, unescape
 from weave.errors import EnvironmentFailure, LocalError
 from weave.system.text_files import decode_text, read_file
@@ -44,11 +48,29 @@ class Source:
         return self.files[0].parent.resolve()
 
     def render(self) -> Project:
-        """Return the project with all its profiles."""
+        """Return the project with its enabled services, and with the inactive services that a host lists."""
         host_lists = [_list_hosts(document) for file in self.files for document in load_documents(file)]
-        options = [f"--file={file}" for file in self.files]
-        model = self._run_config(options if self.name is None else [*options, f"--project-name={self.name}"])
-        return parse_project(model, host_lists)
+        with ThreadPoolExecutor() as pool:
+            listing = pool.submit(self._run_config, ["--profile=*", *self._options], "--no-consistency", "--services")
+            output = self._run_config(self._options)
+            model = self._load(output)
+            click.echo(output.stderr, err=True, nl=False)
+            inactive = set(_require_success(listing.result()).split()) - model["services"].keys()
+            project = parse_project(model, host_lists)
+            listed = sorted(filter(project.hosts_of, inactive))
+            # Inactive services may conflict with each other, as a CPU and a GPU variant do, so each is rendered alone.
+            outputs = pool.map(lambda name: self._run_config(self._options, "--", name), listed)
+            errors = {}
+            for name, output in zip(listed, outputs, strict=True):
+                if output.returncode:
+                    errors[name] = output.stderr.strip()
+                else:
+                    _merge_sections(model, self._load(output))
+        dialect.normalize(model, creates_host_path_by_default=self._creates_host_path_by_default)
+        placement = {
+            host: tuple(name for name in names if name not in errors) for host, names in project.placement.items()
+        }
+        return replace(project, placement=placement, inactive=frozenset(inactive), errors=errors)
 
     def read_variables(self, names: Collection[str]) -> dict[str, str]:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
@@ -60,33 +82,58 @@ class Source:
         if not any("$" in text for text in texts):
             return texts
         document: Model = {"services": {"variables": {"image": "none", "command": texts}}}
-        options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
         with tempfile.TemporaryDirectory() as directory:
             for depth, env_files in enumerate(reversed(includes)):
                 file = Path(directory, f"{depth}.json")
                 file.write_text(json.dumps(document))
                 document = {"include": [{"path": _escape(file), "env_file": list(map(_escape, env_files))}]}
-            model = self._run_config(options, json.dumps(document))
+            model = self._render_document(document)
         return list(map(unescape, model["services"]["variables"]["command"]))
 
-    def _run_config(self, options: Sequence[str], stdin: str = "") -> Model:
+    @property
+    def _options(self) -> list[str]:
+        options = [f"--file={file}" for file in self.files]
+        return options if self.name is None else [*options, f"--project-name={self.name}"]
+
+    def _creates_host_path_by_default(self) -> bool:
+        """Return what this Compose means by an omitted `create_host_path`. Its version does not determine that."""
+        model = self._render_document({"services": {"probe": {"image": "none", "volumes": ["/source:/target"]}}})
+        return "create_host_path" not in model["services"]["probe"]["volumes"][0].get("bind", {})
+
+    def _render_document(self, document: Model) -> Model:
+        options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
+        return self._load(self._run_config(options, stdin=json.dumps(document)))
+
+    def _load(self, output: subprocess.CompletedProcess[str]) -> dict[str, Any]:
+        return {"services": {}, **dialect.load_rendered(_require_success(output))}
+
+    def _run_config(self, options: Sequence[str], *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         env_files = [f"--env-file={file}" for file in self.env_files]
-        argv = ["docker", "compose", *options, *env_files, "--profile=*", "config", "--format=json"]
-        try:  # Compose prints its warnings and errors itself
-            done = subprocess.run(
-                [*argv, "--no-path-resolution"],
-                input=stdin.encode(),
-                stdout=subprocess.PIPE,
+        try:
+            return subprocess.run(
+                ["docker", "compose", *options, *env_files, "config", "--no-path-resolution", *arguments],
+                input=stdin,
+                capture_output=True,
+                encoding="utf-8",
+                errors="replace",
                 cwd=self.directory,  # without path resolution, Compose reads `env_file` from its working directory
                 timeout=RENDER_TIMEOUT_S,
                 check=False,
             )
         except (OSError, subprocess.TimeoutExpired) as exc:
             raise EnvironmentFailure(f"cannot run `docker compose`, which needs no daemon here: {exc}") from exc
-        if done.returncode:
-            raise LocalError("`docker compose config` cannot render the project; see above")
-        model: Model = json.loads(done.stdout)
-        return model
+
+
+def _require_success(output: subprocess.CompletedProcess[str]) -> str:
+    if output.returncode:
+        raise LocalError(f"`docker compose config` cannot render the project: {output.stderr.strip()}")
+    return output.stdout
+
+
+def _merge_sections(model: dict[str, Any], other: Model) -> None:
+    for section in ("services", *dialect.RESOURCE_SECTIONS):
+        if section in other:
+            model[section] = other[section] | model.get(section, {})
 
 
 def find_source(files: Sequence[Path], env_files: Sequence[Path], name: str | None) -> Source:
@@ -126,8 +173,8 @@ def _escape(path: Path) -> str:
 def load_documents(file: Path) -> Iterator[object]:
     """Yield the YAML documents of a Compose file, without interpolation."""
     try:
-        yield from yaml.load_all(_read_text(file), yaml.BaseLoader)  # builds only strings, lists and dicts
-    except (yaml.YAMLError, RecursionError) as exc:
+        yield from dialect.load_source(_read_text(file))
+    except (YAMLError, RecursionError) as exc:
         raise LocalError(f"cannot parse {file}: {exc}") from exc
 
 

@@ -1,0 +1,338 @@
+"""Read the hosts, make a plan, print it, and carry it out under the hosts' locks: `up`, `down` and `rollback`."""
+
+import getpass
+import os
+import socket
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+import click
+
+from weave.api.check import CheckReport
+from weave.api.networks import NetworkReport
+from weave.api.severity import BROKEN
+from weave.api.text.check import format_finding
+from weave.cli.remote.compose import data_guard, health, places, preconditions
+from weave.cli.remote.compose.copies import MAX_FILES, Entry
+from weave.cli.remote.compose.data_guard import Risk
+from weave.cli.remote.compose.executor import Executor
+from weave.cli.remote.compose.host import ProjectHost
+from weave.cli.remote.compose.local_registry import LocalRegistry
+from weave.cli.remote.compose.plan import (
+    CreateNetwork,
+    Intent,
+    Plan,
+    Pull,
+    Step,
+    Upload,
+    begin_record,
+    commit_record,
+    make_plan,
+)
+from weave.cli.remote.compose.project import Project
+from weave.cli.remote.compose.release import Release, as_path
+from weave.cli.remote.compose.state import Container, HostState, Record, Registry
+from weave.errors import EnvironmentFailure, LocalError
+
+LOCK_TIMEOUT_S = 900.0
+"""How long a deployment waits for another one."""
+LOCK_POLL_S = 2.0
+
+States = Mapping[str, HostState]
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """An intent, with the operator's files that it needs."""
+
+    intent: Intent
+    copies: Mapping[str, Sequence[Entry]] = field(default_factory=dict)
+    copied_names: Mapping[str, set[str]] = field(default_factory=dict)
+    """The names of the entries of each copied source."""
+    notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+
+
+def in_parallel[T](hosts: Iterable[str], function: Callable[[str], T]) -> dict[str, T]:
+    """Call a function for each host."""
+    names = list(hosts)
+    with ThreadPoolExecutor(max(1, len(names))) as pool:
+        return dict(zip(names, pool.map(function, names), strict=True))
+
+
+class Deployment:
+    """One run of `up`, `down` or `rollback`."""
+
+    def __init__(
+        self, project: Project, hosts: Mapping[str, ProjectHost], local: LocalRegistry, *, force: bool, dry_run: bool
+    ) -> None:
+        self._project = project
+        self._hosts = hosts
+        self._local = local
+        self._force = force
+        self._dry_run = dry_run
+        self._probed: Mapping[str, Release] = {}
+        self._registry: Registry = {}
+
+    def run(self, probed: Mapping[str, Release], choose_target: Callable[[States], Target]) -> None:
+        """Deploy the target. `probed` has the target's images and mounts, if they are known before the hosts' state."""
+        self._probed = probed
+        deadline = time.monotonic() + LOCK_TIMEOUT_S
+        while True:
+            states = self._read_when_unlocked(deadline)
+            target = choose_target(states)
+            if not probed and any(release.services for release in target.intent.releases.values()):
+                self._probed = target.intent.releases
+                states = self._read_again(states)
+            target = replace(target, intent=replace(target.intent, known_networks=self._list_networks(target, states)))
+            plan = make_plan(target.intent, states, self._registry)
+            if self._has_work(plan, states):
+                states = self._validate(plan, states)
+                plan = make_plan(target.intent, states, self._registry)
+            self._require_consent(plan, target, states)
+            self._print(plan, target, states)
+            if self._dry_run:
+                return
+            if not self._has_work(plan, states) and self._has_passed_first_check(states):
+                self._save_registry(plan.places)
+                return
+            with ExitStack() as locks:
+                if self._lock(self._list_involved(plan, states), states, locks):
+                    self._execute(plan, target, states)
+                    return
+
+    def _read_when_unlocked(self, deadline: float) -> States:
+        first = next((name for name, release in self._probed.items() if release.active and not self._dry_run), None)
+        announced = ""
+        while True:
+            try:
+                states = in_parallel(self._hosts, partial(self._read, checker=first))
+            except EnvironmentFailure as exc:
+                raise explain_unreachable(exc) from exc
+            owner = next((state.lock_owner for state in states.values() if state.lock_owner), "")
+            if owner and owner != announced:
+                click.echo(f"{self._project.name} is locked by {owner!r}{'' if self._dry_run else '; waiting'}")
+            if time.monotonic() >= deadline:
+                raise EnvironmentFailure(f"{self._project.name} is still locked by {owner!r}; nothing was changed")
+            if not owner or self._dry_run:
+                break
+            announced, first = owner, None
+            time.sleep(LOCK_POLL_S)
+        preconditions.require_all_hosts_listed(self._project, states)
+        self._registry = places.merge([self._local.load(), *(state.record.registry for state in states.values())])
+        return states
+
+    def _read(self, name: str, checker: str | None = None) -> HostState:
+        return self._hosts[name].read_state(self._probed.get(name, Release()), runs_check=name == checker)
+
+    def _read_again(self, states: States) -> States:
+        """Read the hosts' images and mounts again."""
+        fresh = in_parallel(self._hosts, self._read)
+        return {
+            name: replace(state, images=fresh[name].images, contents=fresh[name].contents)
+            for name, state in states.items()
+        }
+
+    def _list_networks(self, target: Target, states: States) -> list[NetworkReport]:
+        """Return weave's networks, if a host lacks an external network."""
+        for name, release in target.intent.releases.items():
+            for network in release.model.get("networks", {}).values():
+                if network.get("external") and network["name"] not in states[name].networks:
+                    first = next(iter(self._hosts.values()))
+                    return list(first.ssh.read_json("list weave's networks", "weave network ls --json"))
+        return []
+
+    def _list_involved(self, plan: Plan, states: States) -> list[str]:
+        """Return the hosts that get a record. A host that has never had a service stays untouched."""
+        return [
+            name
+            for name, state in states.items()
+            if plan.releases[name].services or state.containers or state.record.host
+        ]
+
+    def _has_work(self, plan: Plan, states: States) -> bool:
+        records = [states[name].record for name in self._list_involved(plan, states)]
+        is_committed = all((record.current, record.pending) == (plan.number, None) for record in records)
+        return bool(plan.changes or plan.preparation) or not is_committed
+
+    def _validate(self, plan: Plan, states: States) -> States:
+        names = [name for name, release in plan.releases.items() if release.active]
+        hashes = in_parallel(names, lambda name: self._hosts[name].validate(plan.releases[name]))
+        return {name: replace(state, config_hashes=hashes.get(name, {})) for name, state in states.items()}
+
+    def _require_consent(self, plan: Plan, target: Target, states: States) -> None:
+        selected = target.intent.selected
+        risks = [*plan.risks, *self._list_hidden_files(plan, target, states)]
+        refused = [risk for risk in risks if not self._force or (selected and risk.service not in selected)]
+        if refused:
+            services = " ".join(sorted({risk.service for risk in refused}))
+            raise LocalError(
+                f"{'; '.join(dict.fromkeys(risk.message for risk in refused))}. Nothing was changed; copy the data if "
+                f"it is needed, and add --force {services}"
+            )
+        for risk in risks:
+            click.echo(f"forced: {risk.message}")
+
+    def _list_hidden_files(self, plan: Plan, target: Target, states: States) -> Iterator[Risk]:
+        for host, service in plan.changes:
+            release, state = plan.releases[host], states[host]
+            for source in data_guard.list_new_copies(release, service, state) if service in release.active else ():
+                path, copied = state.resolve(as_path(source)), target.copied_names.get(source)
+                names = self._hosts[host].list_files(path, len(copied) + 1 if copied else MAX_FILES)
+                if hidden := data_guard.find_hidden_file(path, names, copied or names, plan.places[host], state):
+                    yield Risk(
+                        service,
+                        f"{host} would mount your {source}, and hide the host's file {hidden!r} "
+                        f"(to keep the host's files, mount {path} instead)",
+                    )
+
+    def _print(self, plan: Plan, target: Target, states: States) -> None:
+        for name, host in self._hosts.items():
+            lines = [change.describe(service) for (other, service), change in plan.changes.items() if other == name]
+            for step in plan.preparation:
+                if isinstance(step, Pull) and step.host == name:
+                    lines += sorted({f"pull {plan.releases[name].image_of(service)}" for service in step.services})
+                elif isinstance(step, CreateNetwork) and step.host == name:
+                    lines.append(f"create the external network {step.arguments[-1]}")
+            if lines and plan.releases[name].services and states[name].record.current is None:
+                lines.insert(0, f"deploy to {states[name].directory}")
+            host.ssh.say("\n".join([*(lines or ["no change"]), *target.notes.get(name, ())]))
+
+    def _has_passed_first_check(self, states: States) -> bool:
+        """Return whether the check that ran beside the reading has found no fault of this project."""
+        containers = [container for state in states.values() for container in state.containers]
+        for host in self._hosts.values():
+            if host.first_check is not None:
+                if any(map(health.fails_deployment, health.select_findings(host.first_check, self._ids(containers)))):
+                    return False
+                return self._report_check(host, host.first_check, containers)
+        return not any(release.active for release in self._probed.values())
+
+    def _ids(self, containers: Iterable[Container]) -> set[str]:
+        return {container.id for container in containers if container.service not in self._project.unlisted}
+
+    def _report_check(self, host: ProjectHost, report: CheckReport, containers: Iterable[Container]) -> bool:
+        findings = health.select_findings(report, self._ids(containers))
+        host.ssh.say("\n".join(map(format_finding, findings)))
+        if any(map(health.fails_deployment, findings)):
+            return False
+        if any(finding["State"] == BROKEN for finding in report["Findings"]):
+            host.ssh.say(f"`weave check` reports other problems, such as: {report['Verdict']['Text']}")
+        return True
+
+    def _lock(self, names: Collection[str], states: States, locks: ExitStack) -> bool:
+        """Lock some hosts in an order that all operators share. Return False if another deployment was faster."""
+        owner = f"{_find_user()}@{socket.gethostname()}, pid {os.getpid()}, since {time.strftime('%F %T %Z')}"
+        for name in sorted(names, key=lambda name: states[name].report["Router"]["Name"]):
+            locks.callback(self._unlock, name)
+            if not self._hosts[name].lock(owner, states[name]):
+                return False
+        return True
+
+    def _unlock(self, name: str) -> None:
+        with suppress(EnvironmentFailure):  # the lease expires
+            self._hosts[name].unlock()
+
+    def _execute(self, plan: Plan, target: Target, states: States) -> None:
+        self._run_steps(plan.preparation, plan, target, states)
+        if any(isinstance(step, Pull) for step in plan.preparation):
+            states = self._read_again(states)
+            plan = self._revise_after_pull(plan, target, states)
+        involved = self._list_involved(plan, states)
+        # A host without a record counts as rebuilt, so it needs one before any copy has an approved place of it.
+        self._write_records(plan, states, plan.places, [name for name in involved if not states[name].record.host])
+        approved = {name: {*own, *plan.new_places.get(name, ())} for name, own in plan.places.items()}
+        records = self._write_records(plan, states, approved, involved)
+        try:
+            self._run_steps(plan.rollout, plan, target, states)
+        except EnvironmentFailure as exc:
+            with suppress(EnvironmentFailure):  # the next deployment finds the same evidence on the hosts
+                self._record_failure(states, records)
+            can_return = plan.number is not None and any(record.current is not None for record in records.values())
+            hint = "; `weave compose rollback` returns all hosts to the previous release" if can_return else ""
+            raise EnvironmentFailure(f"{str(exc).rstrip('.')}. The deployment has stopped{hint}") from exc
+        self._commit(plan, states, records)
+
+    def _run_steps(self, steps: Iterable[Step], plan: Plan, target: Target, states: States) -> None:
+        Executor(plan, self._hosts, states, target.copies, self._project.services).run(steps)
+
+    def _revise_after_pull(self, old: Plan, target: Target, states: States) -> Plan:
+        """Plan again, because a tag may have moved, and a new image may declare other volumes."""
+        plan = make_plan(target.intent, states, self._registry)
+        if plan.risks != old.risks:
+            self._require_consent(plan, target, states)
+        for (name, service), change in plan.changes.items():
+            if old.changes.get((name, service)) != change:
+                self._hosts[name].ssh.say(change.describe(service))
+        if plan.releases != old.releases:
+            self._run_steps([step for step in plan.preparation if isinstance(step, Upload)], plan, target, states)
+        return plan
+
+    def _write_records(
+        self, plan: Plan, states: States, located: places.Places, names: Iterable[str]
+    ) -> dict[str, Record]:
+        self._save_registry(located)
+        records = {name: begin_record(plan, name, states[name], self._registry) for name in names}
+        for name, record in records.items():
+            self._hosts[name].write_record(record, states[name])
+        return records
+
+    def _observe(self, states: States, records: Mapping[str, Record]) -> dict[str, HostState]:
+        """Return the states after the rollout."""
+        containers = in_parallel(records, lambda name: self._hosts[name].list_containers())
+        return {
+            name: replace(state, record=records[name], containers=containers[name], last_started=())
+            if name in records
+            else state
+            for name, state in states.items()
+        }
+
+    def _record_failure(self, states: States, records: Mapping[str, Record]) -> None:
+        self._save_registry(places.locate(self._registry, self._observe(states, records)))
+        for name, record in records.items():
+            self._hosts[name].write_record(replace(record, registry=self._registry), states[name])
+
+    def _commit(self, plan: Plan, states: States, records: Mapping[str, Record]) -> None:
+        after = self._observe(states, records)
+        located = places.locate(self._registry, after)
+        self._save_registry(places.retire(located, after, plan.placement, plan.new_places))
+        for name, record in records.items():
+            state = after[name]
+            committed = commit_record(plan, state, replace(record, registry=self._registry))
+            self._hosts[name].write_record(committed, state, _list_needed_files(plan.releases[name], committed, state))
+        checker = next((self._hosts[name] for name in records if plan.releases[name].active), None)
+        containers = [container for state in after.values() for container in state.containers]
+        if checker is not None and not self._report_check(checker, checker.check(), containers):
+            raise EnvironmentFailure(
+                f"{self._project.name} is deployed, but does not work: {checker.ssh.name}: `weave check` fails with "
+                "the findings above"
+            )
+
+    def _save_registry(self, located: places.Places) -> None:
+        self._registry = places.revise(self._registry, located)
+        self._local.save(self._registry)
+
+
+def explain_unreachable(error: EnvironmentFailure) -> EnvironmentFailure:
+    """Add the fix to the error of a host that cannot be read."""
+    return EnvironmentFailure(
+        f"{str(error).rstrip('.')}. Nothing was changed; to leave a host out, add --skip-host HOST"
+    )
+
+
+def _list_needed_files(release: Release, record: Record, state: HostState) -> list[str]:
+    """Return the releases and the copies that the current release, the previous release or a container needs."""
+    digests = {source.rpartition("/.weave/files/")[2] for row in state.containers for source in row.bind_sources}
+    digests = (digests & state.digests) | release.digests | state.get_release(record.previous).digests
+    numbers = [number for number in (record.current, record.previous) if number is not None]
+    return [*(f"releases/{number}" for number in numbers), *(f"files/{digest}" for digest in sorted(digests))]
+
+
+def _find_user() -> str:
+    try:
+        return getpass.getuser()
+    except OSError:  # a CI job's uid may have no name
+        return str(os.getuid())

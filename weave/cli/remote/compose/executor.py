@@ -1,0 +1,148 @@
+"""Run the steps of a plan on locked hosts. The plan has made all decisions, including what a failure restores."""
+
+import json
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import assert_never
+
+from weave.cli.progress import show_progress
+from weave.cli.remote.compose import health
+from weave.cli.remote.compose.copies import Entry, pack
+from weave.cli.remote.compose.health import Goal
+from weave.cli.remote.compose.host import ProjectHost, format_model
+from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Pull, Remove, Start, Step, Upload
+from weave.cli.remote.compose.project import Model
+from weave.cli.remote.compose.state import HostState
+from weave.errors import EnvironmentFailure
+
+READY_TIMEOUT_S = 600.0
+"""How long a container may take to become healthy or to complete."""
+RECOVERY_S = 15.0
+"""How long a service that replaces no working container may fail, as a client does until its database has started."""
+POLL_S = 0.5
+
+
+class Executor:
+    """Runs steps. `definitions` has the operator's services, for the hooks of containers that no release has."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        hosts: Mapping[str, ProjectHost],
+        states: Mapping[str, HostState],
+        copies: Mapping[str, Sequence[Entry]],
+        definitions: Mapping[str, Model],
+    ) -> None:
+        self._plan = plan
+        self._hosts = hosts
+        self._states = states
+        self._copies = copies
+        self._definitions = definitions
+
+    def run(self, steps: Iterable[Step]) -> None:
+        """Run the steps in order; raise `EnvironmentFailure` at the first that fails."""
+        for step in steps:
+            host = self._hosts[step.host]
+            match step:
+                case Upload():
+                    host.upload(self._number, self._pack(step.host))
+                case Pull():
+                    host.pull(self._number, step.services)
+                case CreateNetwork():
+                    host.create_network(step.arguments)
+                case Remove():
+                    is_vacated = not self._plan.releases[step.host].services
+                    host.remove(self._define(step.host, step.services), removes_networks=is_vacated)
+                case Await():
+                    self._await(step.host, step.goals)
+                case Start():
+                    self._start_or_restore(step)
+                case _:
+                    assert_never(step)
+
+    @property
+    def _number(self) -> int:
+        assert self._plan.number is not None
+        return self._plan.number
+
+    def _pack(self, host: str) -> bytes:
+        release = self._plan.releases[host]
+        missing = release.digests - self._states[host].digests
+        if not missing <= self._copies.keys():
+            raise EnvironmentFailure(f"{host} has lost copies in .weave/files; run `weave compose up` for all services")
+        texts = {
+            "release/compose.json": format_model(release.model),
+            "release/manifest.json": json.dumps({"facts": release.facts, "hosts": release.hosts}),
+        }
+        return pack({digest: self._copies[digest] for digest in missing}, texts)
+
+    def _define(self, host: str, services: Collection[str]) -> dict[str, Model]:
+        state = self._states[host]
+        definitions = dict(self._definitions)
+        for _, release in sorted(state.releases.items()):
+            definitions |= release.services
+        return {name: definitions.get(name, {}) for name in services}
+
+    def _start_or_restore(self, step: Start) -> None:
+        state = self._states[step.host]
+        networks = {network["name"] for network in self._plan.releases[step.host].model.get("networks", {}).values()}
+        try:
+            self._hosts[step.host].start(
+                self._number,
+                list(step.goals),
+                recreated=step.recreated,
+                has_new_network=not networks <= state.networks.keys(),
+                jobs=[name for name, goal in step.goals.items() if goal is Goal.COMPLETED],
+                removed=self._define(step.host, step.removed),
+                files=[(state.resolve(source), digest, state.content_of(source)) for source, digest in step.files],
+            )
+            self._await(step.host, step.goals)
+        except EnvironmentFailure as exc:
+            if not step.restorable:
+                raise
+            raise EnvironmentFailure(f"{exc}. {self._restore(step)}") from exc
+
+    def _restore(self, step: Start) -> str:
+        """Start the current release's version of some services again, and describe the result."""
+        number, names = self._states[step.host].record.current, ", ".join(step.restorable)
+        assert number is not None
+        try:
+            self._hosts[step.host].start(number, [*step.restorable, *step.followers], recreated=step.followers)
+            self._await(step.host, dict.fromkeys(step.restorable, Goal.SETTLED))
+        except EnvironmentFailure as exc:
+            return f"The previous release of {names} does not start either: {exc}"
+        return f"{step.host} runs the previous release of {names} again"
+
+    def _await(self, name: str, goals: Mapping[str, Goal]) -> None:
+        host = self._hosts[name]
+        restarts = {container.id: container.restarts for container in self._states[name].containers}
+        begin = time.monotonic()
+        failing_since: dict[str, float] = {}
+        with show_progress(f"{name}: wait for {', '.join(goals)}"):
+            while True:
+                containers = [container for container in host.list_containers() if container.service in goals]
+                self._require_containers(name, goals.keys() - {container.service for container in containers})
+                now, is_ready = time.monotonic(), True
+                for container in containers:
+                    verdict = health.evaluate(container, goals[container.service], restarts.get(container.id, 0))
+                    is_ready &= verdict.is_ready
+                    failure = verdict.failure
+                    if (
+                        failure
+                        and verdict.may_recover
+                        and now - failing_since.setdefault(container.id, now) < RECOVERY_S
+                    ):
+                        failure = ""
+                    if not verdict.is_ready and not failure and now - begin >= READY_TIMEOUT_S:
+                        failure = f"is not ready after {READY_TIMEOUT_S:.0f} s"
+                    if failure:
+                        host.show_logs(container)
+                        raise EnvironmentFailure(f"{name}: {container.service} {failure}")
+                if is_ready:
+                    return
+                time.sleep(POLL_S)
+
+    def _require_containers(self, host: str, absent: Collection[str]) -> None:
+        for service in sorted(absent):
+            if self._plan.releases[host].scale_of(service):
+                raise EnvironmentFailure(f"{host}: {service} has no container")
