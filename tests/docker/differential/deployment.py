@@ -32,7 +32,8 @@ HOST_IPS = {host: {"IPv4": f"198.51.100.{host[1:]}", "IPv6": f"2001:db8::{host[1
 RESOLVER_SETTINGS = {"RES_OPTIONS": "timeout:2 attempts:1", "RESOLV_MULTI": "on"}
 """Without `RESOLV_MULTI`, glibc reads only the first matching line of `/etc/hosts`, whose order varies."""
 PYTHON = str(Path(sys.executable).resolve())
-PYTHON_DIRECTORIES = sorted(path for path in {"/usr", "/lib", "/lib64", sys.base_prefix} if Path(path).exists())
+PYTHON_PREFIX = str(Path(sys.base_prefix).resolve())
+PYTHON_DIRECTORIES = sorted(path for path in {"/usr", "/lib", "/lib64", PYTHON_PREFIX} if Path(path).exists())
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -114,7 +115,7 @@ def _write_project(directory: Path, project: str, driver: str) -> None:
             "image": IMAGE,
             "command": _agent_command(directory, agent, *servers),
             "labels": {"agent": agent},
-            "environment": {"LD_LIBRARY_PATH": f"{sys.base_prefix}/lib", **RESOLVER_SETTINGS},
+            "environment": {"LD_LIBRARY_PATH": f"{PYTHON_PREFIX}/lib", **RESOLVER_SETTINGS},
             "volumes": [f"{directory}:{directory}", *(f"{path}:{path}:ro" for path in PYTHON_DIRECTORIES)],
         }
     networks = {name: spec | {"driver": driver} for name, spec in PROJECTS[project]["networks"].items()}
