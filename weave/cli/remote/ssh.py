@@ -8,18 +8,20 @@ only on standard input, so they appear in no process list.
 import ctypes
 import json
 import os
+import select
 import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from getpass import getpass
+from itertools import chain
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Any
 
 import click
@@ -31,6 +33,10 @@ STEP_TIMEOUT_S = 120.0
 """The timeout of a login, at which the operator may type a passphrase, and of a step that only reads."""
 LONG_STEP_TIMEOUT_S = 3600.0
 """The timeout of a step that uploads or downloads packages or images."""
+STALL_TIMEOUT_S = 600.0
+"""How long a script with a stream may neither read nor write. After its input, it may unpack or sync gigabytes."""
+CHUNK_BYTES = 1 << 16
+"""The capacity of a pipe."""
 MAX_PASSWORD_BYTES = 1024
 """PAM accepts no longer password."""
 SSH_FAILED = 255
@@ -157,6 +163,30 @@ class Host:
                 cat.kill()
         return status
 
+    def pipe(self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = ()) -> Generator[bytes]:
+        """Run a script while the caller iterates: feed it `stdin`, and yield its output. Neither is kept in memory.
+
+        `stdin` may be the `pipe` of another host. Raise `EnvironmentFailure` if the script fails or stalls.
+        """
+        command = _remote_command(self._sudo, f"echo {_MARKER}; {script}", arguments)
+        argv = [*self._ssh_argv("-T"), command]
+        chunks = chain([self._password_line], stdin)
+        with (
+            TemporaryFile() as errors,
+            subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, bufsize=0) as ssh,
+        ):
+            try:
+                yield from _skip_to_marker(_exchange(ssh, chunks))
+                status = ssh.wait(STALL_TIMEOUT_S)
+            except (TimeoutError, subprocess.TimeoutExpired) as exc:
+                raise EnvironmentFailure(f"{self.name}: cannot {step}: stalled for {STALL_TIMEOUT_S:.0f} s") from exc
+            finally:
+                ssh.terminate()
+            errors.seek(max(0, errors.tell() - CHUNK_BYTES))
+            self.require_success(step, Result(status, "", errors.read().decode(errors="replace")))
+        for _ in chunks:  # a script may stop reading early, and its source reports a failure only at the end
+            pass
+
     @contextmanager
     def stream(self, script: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
         """Run a script without a timeout. The caller reads its output; its errors go to standard error."""
@@ -217,6 +247,40 @@ class Host:
 def blank_control_characters(text: str) -> str:
     """Return a host's text in a form that cannot move the cursor."""
     return "".join(char if char.isprintable() else " " for char in text)
+
+
+def _exchange(ssh: subprocess.Popen[bytes], chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Write chunks to a process, and yield its output until that ends. Raise `TimeoutError` if it stalls."""
+    assert ssh.stdin is not None
+    assert ssh.stdout is not None
+    os.set_blocking(ssh.stdin.fileno(), False)
+    unsent = memoryview(b"")
+    while True:
+        writers = [] if ssh.stdin.closed else [ssh.stdin]
+        readable, writable, _ = select.select([ssh.stdout], writers, [], STALL_TIMEOUT_S)
+        if readable:
+            if not (output := ssh.stdout.read(CHUNK_BYTES)):
+                ssh.stdin.close()
+                return
+            yield output
+        elif not writable:
+            raise TimeoutError
+        elif unsent := unsent or memoryview(next(filter(None, chunks), b"")):
+            try:
+                unsent = unsent[os.write(ssh.stdin.fileno(), unsent) :]
+            except BrokenPipeError:  # the exit status has the reason
+                ssh.stdin.close()
+        else:
+            ssh.stdin.close()
+
+
+def _skip_to_marker(output: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the part of ssh's output that a script has written."""
+    marker, head = f"{_MARKER}\n".encode(), b""
+    for chunk in output:
+        head = head[-len(marker) :] + chunk
+        if marker in head:
+            yield from filter(None, chain([head.partition(marker)[2]], output))
 
 
 def _tie_to_parent() -> None:

@@ -62,6 +62,22 @@ def test_a_failure_names_the_host_and_the_step_without_escape_sequences(world: W
     assert capsys.readouterr().out == "a: do it\na: detail\na:  [2Jwhy\n"
 
 
+def test_a_stream_passes_from_host_to_host(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    world.add_host("a", "anna")
+    world.add_host("b")
+    answer_prompts(monkeypatch, PASSWORD)
+    data = bytes(range(256)) * 20_000
+    with ssh.connect(["a", "b"]) as (a, b):
+        assert b"".join(b.pipe("copy", "cat", stdin=a.pipe("copy", "cat", stdin=[b"", data, b"end"]))) == data + b"end"
+        with pytest.raises(EnvironmentFailure, match=r"^a: cannot pack: late$"):
+            list(b.pipe("unpack", ":", stdin=a.pipe("pack", "head -c 9000000 /dev/zero; echo late >&2; false")))
+        with pytest.raises(EnvironmentFailure, match=r"^b: cannot unpack: full$"):
+            list(b.pipe("unpack", "echo full >&2; false", stdin=[data]))
+        monkeypatch.setattr(ssh, "STALL_TIMEOUT_S", 0.1)
+        with pytest.raises(EnvironmentFailure, match="b: cannot unpack: stalled"):
+            list(b.pipe("unpack", "sleep 1", stdin=[data]))
+
+
 @pytest.mark.parametrize("name", ["-oProxyCommand=false", "", "a b", "a\nb"])
 def test_an_option_is_not_a_destination(name: str) -> None:
     with pytest.raises(LocalError, match="is not an ssh destination"), ssh.connect([name]):

@@ -15,7 +15,7 @@ own, so it finishes without ssh. Each step first verifies the owner, so a deploy
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -329,6 +329,11 @@ class ProjectHost:
             self.ssh.require_success(step, result)
         report: CheckReport = self.ssh.parse_json(step, result.stdout)
         return report
+
+    def pipe(self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = ()) -> Generator[bytes]:
+        """Run a step whose input or output is a stream, as `Host.pipe` does. It keeps the lock, but ends with ssh."""
+        script = f'cd -P "$1/.weave"; [ -O . ]; shift; {_BEGIN_STEP}{script}'
+        return self.ssh.pipe(step, script, self._directory, self._name, self._owner, *arguments, stdin=stdin)
 
     def _read_sections(self, step: str, script: str, *arguments: str) -> dict[str, str]:
         """Return a script's output by section. It has the containers' variables, so a failure does not print it."""
