@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Install two hosts from the files of `make release`, with the README's commands: scripts/fresh.sh SUITE tests/install/readme.sh
-# The script provisions the hosts from this fresh system, repeats the installation with the steps of docs/by-hand.md, and removes
+# The script provisions the hosts from this fresh system, repeats the installation with the steps of docs/install.md, and removes
 # weave. Then it installs the archive on host2, which first has its own network.
 #
 # A host is a copy of this fresh system with its own systemd and sshd. A veth pair connects the two hosts. They have no other network,
@@ -63,9 +63,9 @@ on() {  # on HOST COMMAND...
     enter "$host" --net "$@"
 }
 
-lines() {  # lines WHERE: those below the paragraph of docs/by-hand.md that begins so
+lines() {  # lines WHERE: those below the paragraph of docs/install.md that begins so
     awk -v where="$1" 'index($0, where) == 1 { found = 1; next } found && /^    / { print substr($0, 5); said = 1; next }
-                       found && said { exit }' docs/by-hand.md
+                       found && said { exit }' docs/install.md
 }
 
 paste() {  # paste HOST WHERE; the output of `weave invite` is the input of later commands
@@ -77,7 +77,7 @@ paste() {  # paste HOST WHERE; the output of `weave invite` is the input of late
         if grep -E 'not configured yet|Start it:' /tmp/output; then echo "readme: outdated advice" >&2; exit 1; fi
         case $line in "weave invite"*) cp /tmp/output /tmp/invitation ;; esac
     done 3< <(lines "$2")
-    [ -n "$(lines "$2")" ] || { echo "readme: docs/by-hand.md has no commands after '$2'" >&2; exit 1; }
+    [ -n "$(lines "$2")" ] || { echo "readme: docs/install.md has no commands after '$2'" >&2; exit 1; }
 }
 
 provision() {  # the README's commands after the build; this system reaches the hosts through the network of host1

@@ -68,7 +68,7 @@ EXPLANATIONS: Mapping[str, tuple[str, str]] = {
     "mtu-black-hole": (
         "Small packets pass, but large packets are lost without an ICMP error, as behind PPPoE or a VPN. Requests work "
         "and downloads hang. Lower weave's MTU, or clamp the TCP MSS on the gateway.",
-        "guide.md#mtu",
+        "datapath.md#mtu",
     ),
     "peer-down": (
         "Neither the router nor the containers of a host answer, so the host is off or has lost its network. Its IPs "
