@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NotRequired, TypedDict
 
-from weave.api.findings import Breakdown, ContainerRef, Finding
-from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity, as_reported, severity_of
+from weave.api.findings import Breakdown, ContainerRef, Finding, Severity
+from weave.api.severity import BROKEN, NOTE, OK, WARNING, as_reported, severity_of
 from weave.api.trace import TraceReport, TraceStepReport
 
 LABELS: Mapping[Severity, str] = {BROKEN: "BROKEN", WARNING: "?", NOTE: "ok", OK: "ok"}

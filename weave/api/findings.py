@@ -1,7 +1,7 @@
 """`Finding`: the result of one check, as `weave check`, `weave trace` and `weave status` compute with it. No I/O.
 
 Warnings of the router, findings of `weave check` and steps of a trace are all findings. A finding is an observation:
-it has no severity, which only `weave.api.severity` assigns. Logic compares the code, the qualifiers and the subject of
+its severity follows from its code and its qualifiers. Logic compares the code, the qualifiers and the subject of
 a finding, and never reads its messages. `weave.api.codes` has the type of each finding.
 `weave.api.check` and `weave.api.trace` render findings as JSON.
 """
@@ -9,9 +9,11 @@ a finding, and never reads its messages. `weave.api.codes` has the type of each 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from typing import ClassVar, Literal
 
 from weave.model.addresses import IPAddress
 
+Severity = Literal["broken", "doubt", "note", "ok"]
 UNCLASSIFIED = "unclassified"
 """The code under which the metrics count a finding whose code this version does not know."""
 THIS_HOST = "this host"
@@ -171,6 +173,8 @@ class FindingType:
     The templates have the syntax of `str.format`. The caller passes a value for each field.
     """
 
+    severity: ClassVar[Severity]
+    """The severity of the findings to which no rule of `weave.api.severity` applies."""
     code: str
     subject: str
     cause: str
@@ -208,6 +212,30 @@ class FindingType:
             self.fix_command.format_map(fields),
             self.evidence.format_map(fields),
         )
+
+
+class Failure(FindingType):
+    """Something declared stays dead, a probe or real traffic failed, or a policy is not enforced."""
+
+    severity = "broken"
+
+
+class Risk(FindingType):
+    """Something may fail, or could not be tested."""
+
+    severity = "doubt"
+
+
+class Note(FindingType):
+    """A condition is unusual but harmless."""
+
+    severity = "note"
+
+
+class Pass(FindingType):
+    """A test has passed."""
+
+    severity = "ok"
 
 
 def join_cause_and_fix(cause: str, remedy: str, command: str) -> str:

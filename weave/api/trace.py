@@ -7,8 +7,8 @@ path.
 from collections.abc import Iterable, Mapping
 from typing import Final, NotRequired, TypedDict
 
-from weave.api.findings import Finding
-from weave.api.severity import BROKEN, OK, WARNING, Severity, severity_of
+from weave.api.findings import Finding, Severity
+from weave.api.severity import BROKEN, OK, WARNING, severity_of
 
 SYMBOLS: Mapping[Severity, str] = {OK: "ok", WARNING: "?", BROKEN: "BROKEN"}
 DIRECTIONS: Final = "Legs"

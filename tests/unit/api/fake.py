@@ -29,7 +29,7 @@ from weave.api.control import (
 )
 from weave.api.egress import EgressReport, EgressRule
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Severity
 from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
@@ -37,7 +37,6 @@ from weave.api.report import EndpointReport, Report
 from weave.api.revocation import RevocationReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, ServiceSpec
-from weave.api.severity import Severity
 from weave.api.sites import NO_SITES, PROVIDER_URL, ProxyReport, SitesReport
 from weave.api.trace import TraceReport, step_to_json
 from weave.api.vip import DrainReport, OpenConnectionCount

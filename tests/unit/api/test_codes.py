@@ -10,8 +10,8 @@ import pytest
 
 from tests.lab.observability import remedies
 from weave.api import codes
-from weave.api.findings import Finding, FindingType, Qualifier
-from weave.api.severity import FAILURES, NOTES, PASSES, RULES, default_severity
+from weave.api.findings import Failure, Finding, FindingType, Qualifier
+from weave.api.severity import RULES, default_severity
 from weave.config.options import argparse_actions_by_option
 
 ROOT = Path(__file__).parents[3]
@@ -54,13 +54,12 @@ def test_each_qualifier_has_one_rule() -> None:
     assert [rule.qualifier for rule in RULES] == list(Qualifier)
 
 
-def test_the_tables_of_severities_list_only_known_codes_and_each_only_once() -> None:
-    listed = [*FAILURES, *NOTES, *PASSES]
-    assert sorted(listed) == sorted(codes.finding_types_by_code().keys() & listed)
+def test_each_code_declares_its_severity() -> None:
+    assert {known.severity for known in TYPES.values()} == {"broken", "doubt", "note", "ok"}
 
 
 def test_each_failure_has_a_fix() -> None:
-    failures = (known for known in TYPES.values() if known.code in FAILURES)
+    failures = (known for known in TYPES.values() if isinstance(known, Failure))
     assert [known.code for known in failures if not (known.remedy or known.fix_command)] == []
 
 
@@ -71,7 +70,7 @@ def test_a_symptom_keeps_its_fix_only_if_its_root_cause_has_none() -> None:
 
 
 def test_an_observation_has_no_severity() -> None:
-    assert [name for kind in (Finding, FindingType) for name in dir(kind) if re.search("severity|broken", name)] == []
+    assert [name for name in dir(Finding) if re.search("severity|broken", name)] == []
 
 
 def test_an_advised_router_option_exists_and_is_named_in_the_remedy() -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.api.fake import a_trace
-from weave.api.severity import Severity
+from weave.api.findings import Severity
 from weave.api.trace import list_failed_steps, render_trace
 
 TEXT = """\

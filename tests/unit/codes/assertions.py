@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from weave.api.check import CheckReport
-from weave.api.findings import Finding
-from weave.api.severity import BROKEN, NOTE, OK, WARNING, Severity
+from weave.api.findings import Finding, Severity
+from weave.api.severity import BROKEN, NOTE, OK, WARNING
 from weave.api.text.check import render_check
 from weave.api.trace import DIRECTIONS, TraceReport, render_trace
 from weave.diagnosis.judge.verdict import build_report

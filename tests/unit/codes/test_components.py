@@ -37,9 +37,9 @@ from tests.unit.nft.fake_kernel import FakeKernel
 from weave.api.control import ContainerAttachment
 from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Severity
 from weave.api.members import encode_members
-from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.cni.netavark import PortMapping
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, restore_component_states, start_component_tasks

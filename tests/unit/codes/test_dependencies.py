@@ -11,9 +11,9 @@ from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, c2, everywhere,
 from tests.unit.codes.test_ingress import PAGE, TO_LOGIN, proxy
 from weave.api import codes
 from weave.api.check import CheckReport
-from weave.api.findings import ContainerRef, Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding, Qualifier, Severity
 from weave.api.report import Report
-from weave.api.severity import BROKEN, WARNING, Severity
+from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis.findings.packets import REFUSED

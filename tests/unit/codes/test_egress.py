@@ -24,7 +24,8 @@ from tests.unit.codes.simulated_hosts import (
     run_check,
 )
 from weave.api.check import CheckReport, HopKind
-from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.findings import Severity
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.diagnosis.facts import RouteLookup
 from weave.model.addresses import ip_address
 from weave.nft.egress_probes import DESTINATIONS

@@ -24,8 +24,9 @@ from tests.unit.codes.simulated_hosts import (
 from tests.unit.diagnosis.test_runtime_bridges import ON_BRIDGE, VIA_BRIDGE
 from weave.api import codes
 from weave.api.check import CheckReport, HopKind
+from weave.api.findings import Severity
 from weave.api.services import ServicePort
-from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import MAX_BYTES

@@ -30,8 +30,9 @@ from tests.unit.codes.simulated_hosts import (
 )
 from tests.unit.diagnosis import test_mesh
 from tests.unit.diagnosis.host_facts import conntrack, dropping
+from weave.api.findings import Severity
 from weave.api.report import LinkCondition, Report
-from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import refuse_until_restart

@@ -20,7 +20,8 @@ from tests.unit.codes.simulated_hosts import (
 )
 from weave.api import codes
 from weave.api.check import CheckReport
-from weave.api.severity import BROKEN, OK, WARNING, Severity
+from weave.api.findings import Severity
+from weave.api.severity import BROKEN, OK, WARNING
 from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis import site_probes
 from weave.diagnosis.findings.packets import REFUSED

@@ -14,7 +14,8 @@ from tests.unit.diagnosis.host_facts import FINE
 from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
 from weave.api.check import finding_to_json
 from weave.api.client import NotRunning, Unreachable
-from weave.api.severity import BROKEN, WARNING, Severity
+from weave.api.findings import Severity
+from weave.api.severity import BROKEN, WARNING
 from weave.api.sites import NO_SITES, BackendState
 from weave.cli.diagnosis import liveness, site_check
 from weave.diagnosis.facts import HostFacts, ProcessFacts

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from weave.api.check import CheckReport, PathCheckReport
-from weave.api.findings import UNCLASSIFIED, Finding
-from weave.api.severity import Severity, as_reported
+from weave.api.findings import UNCLASSIFIED, Finding, Severity
+from weave.api.severity import as_reported
 from weave.diagnosis.results import CheckResult, check_result_to_json
 
 

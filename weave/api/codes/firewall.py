@@ -1,9 +1,9 @@
 """The codes for the rules of other firewalls."""
 
 from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
-from weave.api.findings import Basis, FindingType
+from weave.api.findings import Basis, Failure, Pass, Risk
 
-FIREWALL_LIMIT = FindingType(
+FIREWALL_LIMIT = Risk(
     "firewall-limit",
     "limit",
     "{cause}",
@@ -12,7 +12,7 @@ FIREWALL_LIMIT = FindingType(
     basis=Basis.INFERRED,
     meaning="a firewall rule drops a share of the packets, by rate or at random",
 )
-FIREWALL_MAY_DROP = FindingType(
+FIREWALL_MAY_DROP = Risk(
     "firewall-may-drop",
     "firewall",
     "perhaps: {cause}",
@@ -21,7 +21,7 @@ FIREWALL_MAY_DROP = FindingType(
     basis=Basis.INFERRED,
     meaning="a firewall rule may drop the traffic, but weave cannot evaluate that rule or an earlier rule",
 )
-FIREWALL_NOTRACK = FindingType(
+FIREWALL_NOTRACK = Failure(
     "firewall-notrack",
     "firewall",
     "{cause}",
@@ -29,7 +29,7 @@ FIREWALL_NOTRACK = FindingType(
     basis=Basis.INFERRED,
     meaning="a `notrack` rule prevents masquerading",
 )
-FIREWALL_FOREIGN_NAT = FindingType(
+FIREWALL_FOREIGN_NAT = Failure(
     "firewall-foreign-nat",
     "firewall",
     "{cause}",
@@ -37,7 +37,7 @@ FIREWALL_FOREIGN_NAT = FindingType(
     basis=Basis.INFERRED,
     meaning="another program's NAT rule precedes weave's rules",
 )
-FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
+FIREWALL_DROPS_ROUTED_SOURCE = Failure(
     "firewall-drops-routed-source",
     "firewall",
     "{cause}, because of the client's source address",
@@ -45,7 +45,7 @@ FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
     fix_command="{command}",
     basis=Basis.INFERRED,
 )
-FIREWALL_DROPS_SOURCE = FindingType(
+FIREWALL_DROPS_SOURCE = Failure(
     "firewall-drops-source",
     "firewall",
     "{cause}, because of the client's source address",
@@ -53,7 +53,7 @@ FIREWALL_DROPS_SOURCE = FindingType(
     fix_command="{command}",
     basis=Basis.INFERRED,
 )
-FIREWALL_DROPS_ROUTED = FindingType(
+FIREWALL_DROPS_ROUTED = Failure(
     "firewall-drops-routed",
     "firewall",
     "{cause}",
@@ -62,7 +62,7 @@ FIREWALL_DROPS_ROUTED = FindingType(
     basis=Basis.INFERRED,
     meaning="a firewall rule or chain policy drops packets between the bridge and the uplink",
 )
-FIREWALL_DROPS = FindingType(
+FIREWALL_DROPS = Failure(
     "firewall-drops",
     "firewall",
     "{cause}",
@@ -71,7 +71,7 @@ FIREWALL_DROPS = FindingType(
     basis=Basis.INFERRED,
     meaning="a firewall rule or chain policy drops the traffic",
 )
-DNS_BLOCKED_ON_HOST = FindingType(
+DNS_BLOCKED_ON_HOST = Risk(
     "dns-blocked-on-host",
     "firewall",
     "{cause}",
@@ -81,14 +81,14 @@ DNS_BLOCKED_ON_HOST = FindingType(
     explains=WEAVE_DNS_FAILURES,
     meaning="the host's firewall drops the queries of containers to weave DNS",
 )
-FIREWALL_NOT_CHECKED = FindingType(
+FIREWALL_NOT_CHECKED = Risk(
     "firewall-not-checked",
     "firewall",
     "the firewall rules could not be read, so they were not checked",
     basis=Basis.NOT_TESTED,
 )
-FIREWALL_OK = FindingType("firewall-ok", "firewall", "no rule in {source} or on this host drops the packet")
-CONNECTION_LIMIT = FindingType(
+FIREWALL_OK = Pass("firewall-ok", "firewall", "no rule in {source} or on this host drops the packet")
+CONNECTION_LIMIT = Risk(
     "connection-limit",
     "limit",
     "the probes may have tripped a connection limit: {cause}",
@@ -97,42 +97,42 @@ CONNECTION_LIMIT = FindingType(
 )
 
 
-PING_LIMITED = FindingType(
+PING_LIMITED = Risk(
     "ping-limited",
     "ping",
     "the quality of this host's links was not tested, because {cause}",
     remedy="exempt the weave bridge from the limit, or test between two containers",
     basis=Basis.NOT_TESTED,
 )
-EGRESS_FOREIGN_SNAT = FindingType(
+EGRESS_FOREIGN_SNAT = Failure(
     "egress-foreign-snat",
     "firewall",
     "the egress IP is not used, because {cause}",
     remedy="remove the rule, or exclude this traffic from it",
     basis=Basis.INFERRED,
 )
-FIREWALL_FILTERS_MAC = FindingType(
+FIREWALL_FILTERS_MAC = Risk(
     "firewall-filters-mac",
     "firewall",
     "a source MAC filter may drop the probes but accept clients behind the gateway: {rule}",
     remedy="test from a real client",
     basis=Basis.INFERRED,
 )
-FIREWALL_MATCHES_USER = FindingType(
+FIREWALL_MATCHES_USER = Risk(
     "firewall-matches-user",
     "probe",
     "the probes came from root, but {container} filters or redirects {flow} by user, group or cgroup: {rule}",
     remedy="test as the application's user, and remove the rule if it is left over from a sidecar proxy",
     basis=Basis.INFERRED,
 )
-FIREWALL_MATCHES_CLIENT = FindingType(
+FIREWALL_MATCHES_CLIENT = Risk(
     "firewall-matches-client",
     "firewall",
     "a rule in {place} may stop the probes for {flow}, but accept real clients: {rule}",
     remedy="test with the real client",
     basis=Basis.INFERRED,
 )
-GUEST_BRIDGE_FILTERED = FindingType(
+GUEST_BRIDGE_FILTERED = Risk(
     "guest-bridge-filtered",
     "firewall",
     "{cause}, because br_netfilter is on, as docker_gwbridge and weave-npc require",

@@ -1,9 +1,9 @@
 """The codes for a host's sysctls, routes, bridge ports, processes and disk."""
 
 from weave.api.codes.symptoms import HOST_TO_CONTAINER_FAILURES, LOST_LARGE_PACKETS, LOST_PROBES
-from weave.api.findings import Basis, FindingType
+from weave.api.findings import Basis, Failure, Risk
 
-FORWARDING_DISABLED = FindingType(
+FORWARDING_DISABLED = Failure(
     "forwarding-disabled",
     "settings",
     "net.{name} is 0, so this host does not forward between containers and external networks",
@@ -11,7 +11,7 @@ FORWARDING_DISABLED = FindingType(
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
 )
-CONNTRACK_FULL = FindingType(
+CONNTRACK_FULL = Failure(
     "conntrack-full",
     "settings",
     "the conntrack table has {count} of at most {limit} entries, and the kernel drops new connections when it is full",
@@ -20,7 +20,7 @@ CONNTRACK_FULL = FindingType(
     basis=Basis.INFERRED,
     explains=LOST_PROBES,
 )
-CONNTRACK_TIMEOUT_SHORT = FindingType(
+CONNTRACK_TIMEOUT_SHORT = Risk(
     "conntrack-timeout-short",
     "settings",
     "conntrack on {where} forgets a TCP connection after {seconds} s without traffic, so idle connections through NAT "
@@ -28,7 +28,7 @@ CONNTRACK_TIMEOUT_SHORT = FindingType(
     fix_command="sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
     basis=Basis.INFERRED,
 )
-CONTAINERS_MISROUTED = FindingType(
+CONTAINERS_MISROUTED = Risk(
     "containers-misrouted",
     "route",
     "this host routes container addresses such as {address} via {device} instead of via the bridge {bridge}{rule}",
@@ -37,7 +37,7 @@ CONTAINERS_MISROUTED = FindingType(
     basis=Basis.INFERRED,
     explains=HOST_TO_CONTAINER_FAILURES,
 )
-CONTAINERS_UNROUTABLE = FindingType(
+CONTAINERS_UNROUTABLE = Risk(
     "containers-unroutable",
     "route",
     "a route of this host rejects container addresses such as {address} ({error})",
@@ -46,7 +46,7 @@ CONTAINERS_UNROUTABLE = FindingType(
     basis=Basis.INFERRED,
     explains=HOST_TO_CONTAINER_FAILURES,
 )
-VXLAN_SOURCE_MISMATCH = FindingType(
+VXLAN_SOURCE_MISMATCH = Risk(
     "vxlan-source-mismatch",
     "route",
     "this host sends to {peer} from {source}, but {peer} expects {own}. If a password is set or {source} is not "
@@ -55,7 +55,7 @@ VXLAN_SOURCE_MISMATCH = FindingType(
     router_option="--advertise-address",
     basis=Basis.INFERRED,
 )
-UNDERLAY_MTU_TOO_SMALL = FindingType(
+UNDERLAY_MTU_TOO_SMALL = Risk(
     "underlay-mtu-too-small",
     "mtu",
     "{device} has MTU {mtu}, but VXLAN needs {needed}, so large container packets are slow or lost",
@@ -65,7 +65,7 @@ UNDERLAY_MTU_TOO_SMALL = FindingType(
     basis=Basis.INFERRED,
     explains=LOST_LARGE_PACKETS,
 )
-PEER_UNROUTABLE = FindingType(
+PEER_UNROUTABLE = Failure(
     "peer-unroutable",
     "route",
     "this host has no usable route to {host} ({error})",
@@ -73,7 +73,7 @@ PEER_UNROUTABLE = FindingType(
     fix_command="ip route get {remote}",
     basis=Basis.INFERRED,
 )
-PEER_MISROUTED = FindingType(
+PEER_MISROUTED = Failure(
     "peer-misrouted",
     "route",
     "this host routes packets for {host} via {device}{on_link}",
@@ -81,7 +81,7 @@ PEER_MISROUTED = FindingType(
     fix_command="ip route get {remote}",
     basis=Basis.INFERRED,
 )
-BRIDGE_PORT_ISOLATED = FindingType(
+BRIDGE_PORT_ISOLATED = Failure(
     "bridge-port-isolated",
     "forwarding",
     "the bridge port {port} is isolated, so {container} cannot reach containers on other hosts",
@@ -89,7 +89,7 @@ BRIDGE_PORT_ISOLATED = FindingType(
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
 )
-BRIDGE_PORT_DOWN = FindingType(
+BRIDGE_PORT_DOWN = Failure(
     "bridge-port-down",
     "container",
     "the bridge port {port} is down, so {affected} unreachable",
@@ -97,7 +97,7 @@ BRIDGE_PORT_DOWN = FindingType(
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
 )
-BRIDGE_PORT_BLOCKED = FindingType(
+BRIDGE_PORT_BLOCKED = Failure(
     "bridge-port-blocked",
     "container",
     "the bridge port {port} is not forwarding, so {affected} unreachable",
@@ -105,7 +105,7 @@ BRIDGE_PORT_BLOCKED = FindingType(
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
 )
-DISK_READ_ONLY = FindingType(
+DISK_READ_ONLY = Failure(
     "disk-read-only",
     "disk",
     "the file system of {path} is read-only, so no address can be allocated",
@@ -113,28 +113,28 @@ DISK_READ_ONLY = FindingType(
     fix_command="mount -o remount,rw $(findmnt -nT {path} -o TARGET)",
     basis=Basis.INFERRED,
 )
-DISK_FULL = FindingType(
+DISK_FULL = Failure(
     "disk-full",
     "disk",
     "the disk of {path} has {free_mib} MiB free, and no address can be allocated when it is full",
     remedy="free some disk space",
     basis=Basis.INFERRED,
 )
-CPU_STARVED = FindingType(
+CPU_STARVED = Risk(
     "cpu-starved",
     "cpu",
     "the router waited {delay_s:.1f} s for CPU time",
     remedy="add CPU capacity to this host, or raise the priority of the router",
     basis=Basis.MEASURED,
 )
-NPC_STOPPED = FindingType(
+NPC_STOPPED = Failure(
     "npc-stopped",
     "policy",
     "weave-npc is not running on this host, so policy changes have no effect and new containers stay blocked",
     remedy="start weave-npc",
     explains=("not-admitted",),
 )
-PROCESS_STOPPED = FindingType(
+PROCESS_STOPPED = Failure(
     "process-stopped",
     "router",
     "the {name} process {pid} is stopped (state T), for example by SIGSTOP",
@@ -142,35 +142,35 @@ PROCESS_STOPPED = FindingType(
     fix_command="kill -CONT {pid}",
     is_safe_to_fix=True,
 )
-PROCESS_BLOCKED = FindingType(
+PROCESS_BLOCKED = Risk(
     "process-blocked",
     "router",
     "the {name} process {pid} is blocked on disk I/O or in the kernel (state D)",
     remedy="check the kernel log",
     fix_command="dmesg",
 )
-FILE_LIMIT_REACHED = FindingType(
+FILE_LIMIT_REACHED = Failure(
     "file-limit-reached",
     "router",
     "the {name} process {pid} has {open_files} of at most {file_limit} file descriptors open",
     remedy="raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
 )
-HOST_NOT_CHECKED = FindingType("host-not-checked", "router", "cannot check this host: {error}", basis=Basis.NOT_TESTED)
-HOST_CHECK_TIMED_OUT = FindingType(
+HOST_NOT_CHECKED = Risk("host-not-checked", "router", "cannot check this host: {error}", basis=Basis.NOT_TESTED)
+HOST_CHECK_TIMED_OUT = Risk(
     "host-check-timed-out",
     "probe",
     "the settings of this host were not tested: {error}",
     remedy="reduce the CPU load of this host",
     basis=Basis.NOT_TESTED,
 )
-ROUTER_NOT_RUNNING = FindingType(
+ROUTER_NOT_RUNNING = Failure(
     "router-not-running",
     "router",
     "the router is not running: nothing listens at {socket}",
     remedy="select another socket with `weave --socket`, or start the router",
     fix_command="{command}",
 )
-ROUTER_EXITED = FindingType(
+ROUTER_EXITED = Failure(
     "router-exited",
     "router",
     "the router is not running. It exited with: {reason}",
@@ -178,14 +178,14 @@ ROUTER_EXITED = FindingType(
     fix_command="{command}",
     evidence="the end of {log}",
 )
-ROUTER_BUSY = FindingType(
+ROUTER_BUSY = Risk(
     "router-busy",
     "router",
     "the router process {pid} is busy and has not responded yet",
     remedy="try again later, or add CPU capacity to this host",
     evidence="{evidence}",
 )
-ROUTER_HUNG = FindingType(
+ROUTER_HUNG = Failure(
     "router-hung",
     "router",
     "the router process {pid} does not respond, although it is idle (state {process_state})",
@@ -193,19 +193,19 @@ ROUTER_HUNG = FindingType(
     fix_command="kill {pid}; {start}",
     evidence="{evidence}",
 )
-BRIDGE_MISSING = FindingType(
+BRIDGE_MISSING = Risk(
     "bridge-missing",
     "bridge",
     "this host has no weave bridge with containers; the router creates the bridge when it starts",
     basis=Basis.INFERRED,
 )
-FORWARDING_WITHOUT_ROUTER = FindingType(
+FORWARDING_WITHOUT_ROUTER = Risk(
     "forwarding-without-router",
     "bridge",
     "this host still forwards traffic for {containers}, but applies no changes from the mesh while the router is down",
     basis=Basis.INFERRED,
 )
-KERNEL_NOT_CHECKED = FindingType(
+KERNEL_NOT_CHECKED = Risk(
     "kernel-not-checked",
     "bridge",
     "{message}",

@@ -12,7 +12,8 @@ from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.runtimes.docker.late_start_engine import Engine
-from weave.api.severity import BROKEN, WARNING, Severity
+from weave.api.findings import Severity
+from weave.api.severity import BROKEN, WARNING
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
 from weave.features.runtimes.docker.engine import JoiningContainer
