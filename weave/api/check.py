@@ -14,7 +14,7 @@ from weave.api.trace import TraceReport, TraceStepReport
 LABELS: Mapping[Severity, str] = {BROKEN: "BROKEN", WARNING: "?", NOTE: "ok", OK: "ok"}
 """The label of each severity, the most severe first."""
 PACKETS = "packets"
-"""The subject of findings about probe packets."""
+"""The category of findings about probe packets."""
 
 
 class HopKind(Enum):
@@ -143,7 +143,7 @@ def finding_to_json(finding: Finding) -> FindingReport:
     row: FindingReport = {
         "Code": finding.code,
         "State": severity_of(finding),
-        "Subject": finding.subject,
+        "Subject": finding.category,
         "Host": finding.host,
         "Text": finding.text,
         "Cause": finding.cause,

@@ -94,7 +94,7 @@ class Finding:
     """A fault, a risk or a harmless condition that was observed, or a trace step that passed."""
 
     code: str
-    subject: str
+    category: str
     """The affected component, such as firewall, route, link or names."""
     cause: str
     remedy: str = ""
@@ -168,7 +168,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class FindingType:
-    """A kind of finding: its stable code, its default subject, and its message templates.
+    """A kind of finding: its stable code, its default category, and its message templates.
 
     The templates have the syntax of `str.format`. The caller passes a value for each field.
     """
@@ -176,7 +176,7 @@ class FindingType:
     severity: ClassVar[Severity]
     """The severity of the findings to which no rule of `weave.api.severity` applies."""
     code: str
-    subject: str
+    category: str
     cause: str
     remedy: str = ""
     fix_command: str = ""
@@ -190,11 +190,11 @@ class FindingType:
     meaning: str = ""
     """The description for the reference, if `cause` is only a placeholder for a message."""
 
-    def finding(self, host: str = "", /, *, subject: str = "", other_host: str = "", **fields: object) -> Finding:
-        """Build a finding about `host`. `subject` replaces the default."""
+    def finding(self, host: str = "", /, *, category: str = "", other_host: str = "", **fields: object) -> Finding:
+        """Build a finding about `host`. `category` replaces the default."""
         return Finding(
             self.code,
-            subject or self.subject,
+            category or self.category,
             *self._render_templates(fields),
             host=host,
             other_host=other_host,

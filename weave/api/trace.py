@@ -84,7 +84,7 @@ class TraceReport(TypedDict):
 
 def step_to_json(step: Finding) -> TraceStepReport:
     """Render a trace step for the API. A step without a fix has only the keys `Code`, `Step`, `State` and `Text`."""
-    row: TraceStepReport = {"Code": step.code, "Step": step.subject, "State": severity_of(step), "Text": step.text}
+    row: TraceStepReport = {"Code": step.code, "Step": step.category, "State": severity_of(step), "Text": step.text}
     if step.has_fix:
         row |= {
             "Cause": step.cause,

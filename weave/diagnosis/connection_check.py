@@ -249,7 +249,7 @@ class ConnectionChecker:
 
 def _list_containers(result: CheckResult) -> list[Endpoint]:
     """Return the containers at the ends of the probed paths, except those whose router has not responded."""
-    silent = {finding.host for finding in result.findings if finding.subject == "router"}
+    silent = {finding.host for finding in result.findings if finding.category == "router"}
     ends = (end for path in result.path_results for end in (path.trace.source, path.trace.destination))
     return [end.overlay_endpoint for end in ends if end.overlay_endpoint and not end.is_host and end.host not in silent]
 

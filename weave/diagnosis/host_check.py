@@ -57,7 +57,7 @@ SLEEP_S = 0.1
 """The sleep interval for measuring the scheduling latency of this process."""
 REPAIRABLE = "forwarding"
 """The category (`Subject`) of findings that the router can repair."""
-LOCAL_SUBJECTS = frozenset({"addresses", "container", "link", "names", "policy", "router"})
+LOCAL_CATEGORIES = frozenset({"addresses", "container", "link", "names", "policy", "router"})
 """The categories of mesh findings that only the affected host can report."""
 PUBLIC_NAME = "example.com."
 """A name that every public name server resolves (RFC 2606)."""
@@ -143,7 +143,7 @@ class HostChecker:
         lossy = hosts_with_failed_links(link_findings)
         alive = [name for name, quality in measured.items() if quality.has_replies and name not in lossy]
         reported = [
-            finding for finding in mesh_findings(status, alive) if is_initiator or finding.subject in LOCAL_SUBJECTS
+            finding for finding in mesh_findings(status, alive) if is_initiator or finding.category in LOCAL_CATEGORIES
         ]
         return [*findings, *await _check_tc_and_xfrm(status), *link_findings, *reported]
 
@@ -184,7 +184,7 @@ class HostChecker:
     async def _gather_facts_and_repair_drift(self, status: RouterStatus) -> HostFacts:
         """Read this host's state. If it shows drift that the router can repair, repair it and read the state again."""
         facts = await self._gather_facts(status)
-        if not any(finding.subject == REPAIRABLE for finding in self._evaluate_facts(status, facts)):
+        if not any(finding.category == REPAIRABLE for finding in self._evaluate_facts(status, facts)):
             return facts
         await self._kernel_reader.repair_datapath()
         return await self._gather_facts(status)

@@ -204,7 +204,7 @@ class LanPathChecker:
                     lan_ingress_ip_and_port=frontend,
                 ),
             )
-            steps = [step for step in direction.steps if step.subject in (HOST_STEPS if is_owner else BACKEND_STEPS)]
+            steps = [step for step in direction.steps if step.category in (HOST_STEPS if is_owner else BACKEND_STEPS)]
             if server and not is_owner and endpoint.address not in server.masqueraded_backends:
                 steps += broken_return_route_steps(direction.steps, endpoint.display_name, source.address)
             is_entry = server and endpoint.host == ingress.host  # other hosts may only bridge the connection

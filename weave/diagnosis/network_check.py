@@ -361,6 +361,6 @@ def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:
     faults = [
         finding
         for finding in findings
-        if finding.subject == LINK and not finding.has_code(codes.LINK_BEHIND_NAT, codes.LINK_NOT_DIRECT)
+        if finding.category == LINK and not finding.has_code(codes.LINK_BEHIND_NAT, codes.LINK_NOT_DIRECT)
     ]
     return {host for fault in faults for host in (fault.host, fault.other_host)}

@@ -200,7 +200,7 @@ class PathChecker:
             forward = replace(path.trace.directions[0], steps=reasons)
             return replace(path, trace=replace(path.trace, directions=[forward]))
         is_healthy = flows[0].display_name in answered and all(
-            step.subject != QUALITY for step in path.dns_and_quality_findings
+            step.category != QUALITY for step in path.dns_and_quality_findings
         )
         traces: dict[str, TwoWayTrace] = {}
         for flow in failed or [replace(flows[0], all_probes_succeeded=is_healthy)]:

@@ -237,7 +237,7 @@ class ContainerProber:
                 return codes.REPLIES_FAIL_RP_FILTER.finding(
                     flow=flow, host=src.host, destination=dst.address, count=count
                 )
-        if probes.protocol == "udp" and verdict.subject == PACKETS and is_group_address(dst.address, src):
+        if probes.protocol == "udp" and verdict.category == PACKETS and is_group_address(dst.address, src):
             member = sent.other_reply_source  # a member replies from its unicast IP, or not at all
             evidence = f"a member replied from {member}" if member else verdict.cause
             return codes.GROUP_NOT_TESTED.finding(address=dst.address, evidence=evidence)
@@ -317,7 +317,7 @@ class ContainerProber:
                 mtu = path_mtu
                 quality = await self._measure_ping_burst(src, dst, source, mtu)
         pair = f"{src.display_name} and {dst.display_name}"
-        findings = [replace(finding, subject=QUALITY) for finding in path_quality_findings(quality, pair)]
+        findings = [replace(finding, category=QUALITY) for finding in path_quality_findings(quality, pair)]
         findings = [
             await _explain_large_ping_loss(finding, src, dst, mtu, send_padded)
             if finding.has_code(codes.LARGE_PINGS_LOST)
@@ -373,7 +373,7 @@ class ContainerProber:
         if test is SegmentTest.UNANSWERED:
             return []
         if fault := _segment_test_finding(test, flow, (src.display_name, dst.display_name), size):
-            return [replace(fault, subject=SIZE)]
+            return [replace(fault, category=SIZE)]
         if 0 < mss < mtu - TCP_OVERHEAD[dst.address.version]:
             return [codes.SEGMENTS_CLAMPED.finding(flow=flow.display_name, size=size)]
         return [codes.LARGE_SEGMENTS_OK.finding(flow=flow.display_name, size=size)]

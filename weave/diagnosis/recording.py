@@ -10,7 +10,7 @@ from enum import Enum
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from types import NoneType, UnionType
-from typing import Any, TypeAliasType, get_args, get_origin, get_type_hints
+from typing import Any, NewType, TypeAliasType, get_args, get_origin, get_type_hints
 
 from weave.diagnosis.observations import ConnectionObservations, NetworkObservations, Observations, SiteObservations
 from weave.errors import LocalError
@@ -21,6 +21,8 @@ _KINDS: Mapping[str, type[Observations]] = {
     "network": NetworkObservations,
     "site": SiteObservations,
 }
+_KEY_BY_FIELD = {"category": "subject", "subject": "about"}
+"""The fields whose key differs from their name. Released support bundles have these keys."""
 
 
 def observations_to_json(observations: Observations) -> dict[str, object]:
@@ -57,7 +59,7 @@ def _encode(value: Any) -> Any:
 
 def _encode_dataclass(value: Any) -> dict[str, Any]:
     return {
-        field.name: _encode(getattr(value, field.name))
+        _KEY_BY_FIELD.get(field.name, field.name): _encode(getattr(value, field.name))
         for field in fields(value)
         if getattr(value, field.name) != field.default
     }
@@ -69,6 +71,8 @@ def _decode(hint: Any, value: Any) -> Any:
         return ip_address(_decode(str, value))
     if isinstance(hint, TypeAliasType):
         return _decode(hint.__value__, value)
+    if isinstance(hint, NewType):
+        return _decode(hint.__supertype__, value)
     if origin is UnionType and NoneType in arguments:
         return None if value is None else _decode(arguments[0], value)
     if origin is not None:
@@ -93,10 +97,11 @@ def _decode_collection(origin: type, arguments: tuple[Any, ...], entries: list[A
 
 
 def _decode_dataclass(kind: Any, document: Mapping[str, Any]) -> Any:
-    hints = _field_types(kind)
-    return kind(**{name: _decode(hints[name], value) for name, value in document.items() if name in hints})
+    known = _fields_by_key(kind)
+    return kind(**{known[key][0]: _decode(known[key][1], value) for key, value in document.items() if key in known})
 
 
 @cache
-def _field_types(kind: type) -> Mapping[str, Any]:
-    return get_type_hints(kind)
+def _fields_by_key(kind: type) -> Mapping[str, tuple[str, Any]]:
+    """Return the name and the type of each field."""
+    return {_KEY_BY_FIELD.get(name, name): (name, hint) for name, hint in get_type_hints(kind).items()}

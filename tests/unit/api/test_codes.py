@@ -41,7 +41,7 @@ def test_each_caller_passes_the_fields_of_the_templates(sources: list[str]) -> N
     for call in calls:
         if called := re.fullmatch(r"codes\.(\w+)\.finding", ast.unparse(call.func)):
             fields = {field for _, field, _, _ in Formatter().parse(templates(TYPES[called[1]])) if field}
-            assert {keyword.arg for keyword in call.keywords} - {"subject", "other_host"} == fields, called[1]
+            assert {keyword.arg for keyword in call.keywords} - {"category", "other_host"} == fields, called[1]
 
 
 def test_a_finding_explains_only_known_codes_and_is_not_its_own_symptom() -> None:

@@ -10,7 +10,7 @@ from weave.diagnosis.results import CheckResult, check_result_to_json
 
 def finding(
     severity: Severity,
-    subject: str,
+    category: str,
     host: str,
     cause: str,
     remedy: str = "",
@@ -21,12 +21,12 @@ def finding(
     safe: bool = False,
     code: str = UNCLASSIFIED,
 ) -> Finding:
-    return as_reported(Finding(code, subject, cause, remedy, command, seen, host, other, safe), severity)
+    return as_reported(Finding(code, category, cause, remedy, command, seen, host, other, safe), severity)
 
 
-def step(subject: str, severity: Severity, *texts: str, seen: str = "", code: str = UNCLASSIFIED) -> Finding:
+def step(category: str, severity: Severity, *texts: str, seen: str = "", code: str = UNCLASSIFIED) -> Finding:
     """Return a trace step; `texts` are its cause, remedy and command."""
-    return finding(severity, subject, "", *texts, seen=seen, code=code)
+    return finding(severity, category, "", *texts, seen=seen, code=code)
 
 
 def check_report(

@@ -49,7 +49,7 @@ from weave.model.addresses import ip_address
 def outcome(checked: PathCheckResult) -> tuple[str, str, list[Any]]:
     result = build_check_result([checked])
     return *verdict_of(result), [
-        (severity_of(finding), finding.subject, finding.evidence) for finding in result.findings
+        (severity_of(finding), finding.category, finding.evidence) for finding in result.findings
     ]
 
 
@@ -109,7 +109,7 @@ def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
 def test_a_dead_service_ip_fails_although_its_backend_works() -> None:
     front = path(SHUT, destination=TraceEndpoint("shop", ip_address("10.32.0.77"), None))
     assert verdict_of(build_check_result([front, path(OPEN)])) == ("broken", "c1 does not reach shop (10.32.0.77)")
-    assert [item.subject for item in build_check_result([front, path(SHUT, cause=DROP)]).findings] == ["firewall"]
+    assert [item.category for item in build_check_result([front, path(SHUT, cause=DROP)]).findings] == ["firewall"]
 
 
 def test_a_partly_answered_probe_does_not_refute_a_firewall_rule() -> None:
@@ -167,7 +167,7 @@ def test_dns_failures_are_omitted_if_the_container_is_broken() -> None:
     wrong = step("container", "broken", "ethwe of c1 has another MAC", "", "ip link set ethwe address ...")
     names = step("names", "broken", "c1 asks 10.32.0.1 for names, and gets no answer", "look at the firewall")
     found = path(SHUT, names=(names,), at_source=wrong)
-    assert [subject for _, subject, _ in outcome(found)[2]] == ["container"]
+    assert [category for _, category, _ in outcome(found)[2]] == ["container"]
 
 
 def test_without_any_packet_nothing_is_ok() -> None:
@@ -230,7 +230,7 @@ def test_a_blocked_ping_is_not_shown_as_a_loss() -> None:
 def test_a_link_that_carries_nothing_is_one_finding_for_both_directions() -> None:
     dead = step("link", "broken", "nothing comes back by UDP 6783", "let it in", seen="loss 100%")
     found = path(SHUT, cause=dead, at_source=dead)
-    assert [subject for _, subject, _ in outcome(found)[2]] == ["link"]
+    assert [category for _, category, _ in outcome(found)[2]] == ["link"]
 
 
 def test_packets_that_were_lost_at_the_same_place_are_shown_once() -> None:
@@ -239,7 +239,7 @@ def test_packets_that_were_lost_at_the_same_place_are_shown_once() -> None:
     assert lines[-1] == "  icmp: lost at the same place"
 
 
-LARGE_PINGS = codes.LARGE_PINGS_LOST.finding(pair="c1 and c3", answered="60 of 60", large=101, subject="quality")
+LARGE_PINGS = codes.LARGE_PINGS_LOST.finding(pair="c1 and c3", answered="60 of 60", large=101, category="quality")
 
 CLAMPED = codes.SEGMENTS_CLAMPED.finding(flow="tcp/5432", size=1300)
 
@@ -281,7 +281,7 @@ def test_a_stuck_accept_queue_is_the_cause_of_unanswered_probes() -> None:
     unanswered = replace(SHUT, verdict=replace(SHUT.verdict, code=codes.PROBES_UNANSWERED.code))
     findings = build_check_result([path(unanswered, cause=stuck)]).findings
     assert [(finding.code, severity_of(finding)) for finding in findings] == [("server-not-accepting", "broken")]
-    assert build_check_result([path(SHUT, cause=stuck)]).errors[0].subject == "packets"
+    assert build_check_result([path(SHUT, cause=stuck)]).errors[0].category == "packets"
 
 
 def test_a_missing_udp_listener_is_not_called_silent() -> None:
@@ -303,9 +303,9 @@ def test_a_tripped_connection_limit_is_no_fault_and_hides_none() -> None:
 NO_LISTENER = codes.LISTENER_MISSING.finding(flow="tcp/5432", container="c3", open_ports="")
 
 
-@pytest.mark.parametrize("subject", ["container", "host", "admission", "sleeve", "router", "service"])
-def test_no_inferred_step_overrules_answered_probes(subject: str) -> None:
-    assert outcome(path(OPEN, cause=step(subject, "broken", "a setting")))[2] == [("doubt", subject, "")]
+@pytest.mark.parametrize("category", ["container", "host", "admission", "sleeve", "router", "service"])
+def test_no_inferred_step_overrules_answered_probes(category: str) -> None:
+    assert outcome(path(OPEN, cause=step(category, "broken", "a setting")))[2] == [("doubt", category, "")]
 
 
 def test_a_port_that_answers_needs_no_listener_unless_a_proxy_or_another_backend_answered() -> None:
@@ -482,7 +482,7 @@ SILENT = replace(sent("udp/514", 0), verdict=codes.UDP_ARRIVED.finding(flow="udp
 
 
 def test_a_rate_limit_on_ping_breaks_no_other_flow() -> None:
-    loss = codes.PACKET_LOSS.finding(subject="quality", percent=90, pair="", answered="")
+    loss = codes.PACKET_LOSS.finding(category="quality", percent=90, pair="", answered="")
     unconfirmed = replace(SILENT, verdict=step("packets", "doubt", "", code="udp-unconfirmed"))
     for probes in (SILENT, unconfirmed):
         checked = path(probes, sent("icmp", 3), names=(loss,), services=(probes.flow_name,), destination=EXTERNAL)

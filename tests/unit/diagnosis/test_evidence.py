@@ -29,7 +29,7 @@ SETTINGS = [
     codes.PEER_MISROUTED.finding("h1", other_host="h2", host="h2", device="tun0", on_link="", remote=""),
     codes.FIREWALL_DROPS.finding("h1", other_host="h2", cause="", command=""),
     codes.UNDERLAY_MAC_DUPLICATE.finding("h1", other_host="h2", first_host="h1", second_host="h2", mac=""),
-    codes.BRIDGE_PORT_BLOCKED.finding("h1", subject="forwarding", port="tap0", affected=""),
+    codes.BRIDGE_PORT_BLOCKED.finding("h1", category="forwarding", port="tap0", affected=""),
 ]
 
 
@@ -62,7 +62,7 @@ def test_an_address_conflict_is_an_error_if_the_link_of_its_host_loses_packets()
     loss = codes.PACKET_LOSS.finding("h1", other_host="h2", percent=3, pair="", answered="").qualified(
         Qualifier.DEGRADED
     )
-    limit = replace(loss, code=codes.PING_LIMITED.code, subject=codes.PING_LIMITED.subject, other_host="")
+    limit = replace(loss, code=codes.PING_LIMITED.code, category=codes.PING_LIMITED.category, other_host="")
     assert conflict(loss) == "broken"
     assert conflict() == conflict(replace(loss, other_host="h3")) == "doubt"
     assert conflict(loss, limit) == conflict(loss, proxies=("foreign",)) == "doubt"

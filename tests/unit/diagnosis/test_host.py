@@ -29,7 +29,7 @@ from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset
 
 def found(facts: HostFacts) -> list[str]:
     return [
-        f"{severity_of(item)} {item.subject}: {item.text}"
+        f"{severity_of(item)} {item.category}: {item.text}"
         for item in host_findings(parse_status(report()), facts, vxlan_port=6784, is_gateway=True)
     ]
 

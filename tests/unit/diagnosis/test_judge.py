@@ -124,7 +124,7 @@ def test_the_qualifiers_of_a_finding_reach_the_host_that_judges() -> None:
 
 @pytest.mark.parametrize("known", PROBLEMS, ids=lambda known: known.code)
 def test_each_code_is_replayed_with_the_severity_in_the_reference(known: FindingType) -> None:
-    finding = Finding(known.code, known.subject, *english(known, {}))
+    finding = Finding(known.code, known.category, *english(known, {}))
     observed = ConnectionObservations("c1", "c3", "h1", findings=[finding])
     assert replayed(observed) == [(known.code, default_severity(known.code), "")]
 

@@ -37,7 +37,7 @@ def healthy() -> Report:
 
 def found(reported: Report) -> list[str]:
     findings = [finding for finding in mesh_findings(parse_status(reported)) if not finding.has_code(codes.PEER_DOWN)]
-    return [f"{severity_of(finding)} {finding.subject}: {finding.text}" for finding in findings]
+    return [f"{severity_of(finding)} {finding.category}: {finding.text}" for finding in findings]
 
 
 def root_causes(reported: Report) -> list[tuple[str, str]]:

@@ -199,7 +199,7 @@ def test_a_packet_that_was_never_captured_was_rejected_by_the_sender() -> None:
 @pytest.mark.parametrize(("there", "name"), [(0, "route"), (2, "packets")])
 def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(there: int, name: str) -> None:
     assert (
-        verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, ["no route"], None, hops(there, 0), "h2").subject
+        verdict_from_probe_outcomes(parse_flow("tcp/80"), ENDS, ["no route"], None, hops(there, 0), "h2").category
         == name
     )
 

@@ -50,7 +50,7 @@ def test_links_that_share_a_slow_uplink_are_healthy() -> None:
 
 def test_a_link_has_two_hosts() -> None:
     [found] = link_quality_findings("h1", {"h2": replace(FINE, small_reply_count=50), "h3": FINE})
-    assert (found.host, found.other_host, found.subject) == ("h1", "h2", "link")
+    assert (found.host, found.other_host, found.category) == ("h1", "h2", "link")
 
 
 @pytest.mark.parametrize(

@@ -47,7 +47,7 @@ def nonsense(finding_type: FindingType, fields: Mapping[str, object]) -> list[st
 
 
 def verdicts(findings: list[Finding]) -> list[tuple[str, ...]]:
-    return [(finding.code, severity_of(finding), finding.subject, finding.host) for finding in findings]
+    return [(finding.code, severity_of(finding), finding.category, finding.host) for finding in findings]
 
 
 def outcome(report: CheckResult) -> object:

@@ -62,7 +62,7 @@ def found(
     """Return state and text of each step."""
     reported = reported or network()
     return {
-        step.subject: (severity_of(step), step.text)
+        step.category: (severity_of(step), step.text)
         for step in trace_steps(
             TraceContext(
                 parse_status(reported), kernel, *find_endpoints(parse_status(reported), source, destination), flow

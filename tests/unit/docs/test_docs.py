@@ -72,7 +72,7 @@ def _sources() -> str:
 
 @pytest.mark.slow
 def test_the_reference_lists_every_step_of_a_trace() -> None:
-    steps = {finding_type.subject for finding_type in codes.finding_types_by_code().values()}
+    steps = {finding_type.category for finding_type in codes.finding_types_by_code().values()}
     assert len(steps) > 10
     assert sorted(step for step in steps if f"`{step}`" not in REFERENCE["json"]) == []
 

@@ -96,7 +96,7 @@ def finding_lines(finding: Finding, screen: Terminal) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
     label = LABELS[severity_of(finding)]
     where = f" on {finding.host}" if finding.host else ""
-    first, *others = screen.wrap_paragraph(f"{label} {finding.subject}{where}: {finding.text} [{finding.code}]", "  ")
+    first, *others = screen.wrap_paragraph(f"{label} {finding.category}{where}: {finding.text} [{finding.code}]", "  ")
     return [screen.colourise(label, _SEVERITY_COLOURS[severity_of(finding)]) + first[len(label) :], *others]
 
 

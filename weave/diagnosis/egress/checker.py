@@ -224,6 +224,6 @@ def _has_ipv4_clients(rule: EgressIp) -> bool:
 def _find_cause(trace: TwoWayTrace, host: str) -> Finding | None:
     """Return the first faulty setting on the host at which the probes have failed."""
     steps = [step for direction in trace.directions if direction.host == host for step in direction.steps]
-    causes = [step for step in list_faults(steps) if step.subject != "names"]
+    causes = [step for step in list_faults(steps) if step.category != "names"]
     causes += [step for step in steps if step.has_code(codes.FIREWALL_MAY_DROP)]
     return next(iter(causes), None)

@@ -351,12 +351,12 @@ def bridge_port_findings(port: BridgePort, container: str) -> Iterator[Finding]:
     if is_veth and port.is_isolated:
         yield codes.BRIDGE_PORT_ISOLATED.finding(port=port.name, container=container)
         return
-    subject = "container" if is_veth else "forwarding"
+    category = "container" if is_veth else "forwarding"
     affected = f"{container} is" if is_veth else "other hosts are"
     if not port.is_up:
-        yield codes.BRIDGE_PORT_DOWN.finding(subject=subject, port=port.name, affected=affected)
+        yield codes.BRIDGE_PORT_DOWN.finding(category=category, port=port.name, affected=affected)
     elif not port.is_forwarding:
-        yield codes.BRIDGE_PORT_BLOCKED.finding(subject=subject, port=port.name, affected=affected)
+        yield codes.BRIDGE_PORT_BLOCKED.finding(category=category, port=port.name, affected=affected)
 
 
 # -- processes and disk -----------------------------------------------------------------------------------------------
@@ -383,10 +383,10 @@ def process_and_disk_findings(facts: HostFacts, *, is_sleeve_in_use: bool = True
 
 def _process_findings(name: str, process: ProcessFacts) -> Iterator[Finding]:
     if process.state in ("T", "t"):
-        yield codes.PROCESS_STOPPED.finding(subject=name, name=name, pid=process.pid)
+        yield codes.PROCESS_STOPPED.finding(category=name, name=name, pid=process.pid)
     elif process.state == "D":
-        yield codes.PROCESS_BLOCKED.finding(subject=name, name=name, pid=process.pid)
+        yield codes.PROCESS_BLOCKED.finding(category=name, name=name, pid=process.pid)
     if process.open_file_limit and process.open_files >= MAX_USAGE * process.open_file_limit:
         yield codes.FILE_LIMIT_REACHED.finding(
-            subject=name, name=name, pid=process.pid, open_files=process.open_files, file_limit=process.open_file_limit
+            category=name, name=name, pid=process.pid, open_files=process.open_files, file_limit=process.open_file_limit
         ).qualified_if(process.open_files < FULL_USAGE * process.open_file_limit, Qualifier.DEGRADED)

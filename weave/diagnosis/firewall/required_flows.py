@@ -121,7 +121,7 @@ def _drop_to_finding(
     may_spare_egress = flow.egress_subnet is not None and _spares_second_sample(rules, flow)
     if not drop.is_drop_certain or may_spare_egress:
         return codes.FIREWALL_MAY_DROP.finding(
-            subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
+            category=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
         )
     if flow.is_weave_dns_query and drop.verdict not in ("notrack", *NAT_VERBS):
         return codes.DNS_BLOCKED_ON_HOST.finding(cause=cause, command=command)

@@ -68,7 +68,7 @@ def untested_address_notes(external_addresses: Sequence[str], probed: Sequence[A
 
 def first_unintended_path_fault(result: CheckResult, target: str) -> list[Finding]:
     """Return a path's first fault, skipping intended blocks. Also skip the faults that the hosts report themselves."""
-    may_hide_denial = any(finding.subject == "router" for finding in result.findings)
+    may_hide_denial = any(finding.category == "router" for finding in result.findings)
     for fault in result.errors:
         if fault.has_code(*INTENDED_BLOCKS, codes.VIP_OWNERLESS):
             continue
@@ -90,7 +90,7 @@ def _may_affect_only_probes(fault: Finding, result: CheckResult) -> bool:
     if fault.has_code(codes.PROBES_LOST_ON_LAN) or (is_from_lan and fault.has_code(*LOSSES_BEFORE_INGRESS)):
         return not any(hop.probe_count for probes in path.probe_results for hop in probes.hops[1:])
     return fault.has_code(*ALLOW_LISTS) or (
-        fault.subject in ("firewall", "route", PACKETS) and _is_dropped_at_source(result)
+        fault.category in ("firewall", "route", PACKETS) and _is_dropped_at_source(result)
     )
 
 

@@ -29,7 +29,7 @@ _RANKS = {LINK: 0, "mesh": 1, "router": 1, "sleeve": 1, "firewall": 2, "route": 
 """The root-cause rank of each finding category for a host pair. A finding explains findings of a lower rank."""
 _MEASURED, _REPORTED = frozenset({Basis.MEASURED}), frozenset({Basis.REPORTED, Basis.NOT_TESTED, Basis.INFERRED})
 _EXPLAINS: Mapping[str, frozenset[Basis]] = {
-    codes.PING_LIMITED.subject: _MEASURED,
+    codes.PING_LIMITED.category: _MEASURED,
     LIMIT: _MEASURED,
     MTU: _MEASURED | _REPORTED,
     QUEUE: _MEASURED,
@@ -54,7 +54,7 @@ def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
     """
     findings = link_unknown_hosts(_drop_outdated_host_states([*findings]))
     linked = _link_causes(_drop_link_symptoms(findings), _is_about_same_host)
-    kept = [finding for finding in linked if finding.subject not in _EXPLAINS or _explains_symptom(finding)]
+    kept = [finding for finding in linked if finding.category not in _EXPLAINS or _explains_symptom(finding)]
     return sorted(_merge_identical_findings(_merge_timeouts(kept)), key=_importance)
 
 
@@ -137,7 +137,7 @@ def link_path_causes(
     """
 
     def is_related(cause: Finding, symptom: Finding) -> bool:
-        if symptom.subject == "names":
+        if symptom.category == "names":
             return _is_about_same_host(cause, symptom)
         hosts = hosts_by_loss.get(symptom.code, (symptom.host, symptom.other_host))
         return (cause.other_host or cause.host) in hosts or cause.has_code(codes.LAN_UNREACHABLE, codes.MESH_ISOLATED)
@@ -196,7 +196,7 @@ def _drop_link_symptoms(findings: Iterable[Finding]) -> list[Finding]:
 def _merge_identical_findings(findings: Iterable[Finding]) -> list[Finding]:
     groups: dict[tuple[str, ...], list[Finding]] = {}
     for finding in findings:
-        key = severity_of(finding), finding.subject, finding.text, finding.other_host, finding.explained_by
+        key = severity_of(finding), finding.category, finding.text, finding.other_host, finding.explained_by
         groups.setdefault(key, []).append(finding)
     return sort_by_severity(map(_merge_across_hosts, groups.values()))
 
@@ -208,7 +208,7 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
         key=lambda finding: (
             _ORDER.index(severity_of(finding)),
             bool(finding.explained_by),
-            finding.subject == PACKETS,
+            finding.category == PACKETS,
         ),
     )
 
@@ -221,9 +221,9 @@ def _is_symptom_of_other_finding(finding: Finding, findings: Sequence[Finding]) 
         return True  # a hung router does not start its sleeve
     pair = {finding.host, finding.other_host}
     return finding.other_host != "" and any(
-        _RANKS.get(finding.subject, 9) < _RANKS.get(cause.subject, -1)
+        _RANKS.get(finding.category, 9) < _RANKS.get(cause.category, -1)
         and cause.host in pair
-        and (cause.other_host in pair or (cause.other_host and cause.subject == "firewall"))  # reported only once
+        and (cause.other_host in pair or (cause.other_host and cause.category == "firewall"))  # reported only once
         and (
             is_broken(cause)
             or (severity_of(cause) == severity_of(finding) and codes.basis_of(finding) is not Basis.MEASURED)
@@ -241,7 +241,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
         symptoms = [
             finding
             for finding in findings
-            if finding.subject in _RANKS
+            if finding.category in _RANKS
             and finding.other_host
             and finding is not cause
             and severity_of(finding) != NOTE
@@ -255,32 +255,32 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
             explained = explained.qualified(Qualifier.EXPLAINS_WARNING)
         else:
             explained = as_cause_of(explained, symptoms[0])
-        links = [symptom for symptom in symptoms if symptom.subject == LINK]  # others may have another cause
+        links = [symptom for symptom in symptoms if symptom.category == LINK]  # others may have another cause
         findings = [explained if finding is cause else finding for finding in findings if finding not in links]
     return findings
 
 
 def _explainable_link_problems(cause: Finding) -> frozenset[Basis]:
     """Return the bases of the link problems that `cause` can explain."""
-    if cause.subject == "sleeve" and is_broken(cause):
+    if cause.category == "sleeve" and is_broken(cause):
         return _MEASURED | _REPORTED
     if cause.has_code(codes.FIREWALL_MAY_DROP):
         return _MEASURED
-    return _EXPLAINS.get(cause.subject, frozenset())
+    return _EXPLAINS.get(cause.category, frozenset())
 
 
 def _deduplicate_link_findings(findings: Sequence[Finding]) -> Iterable[Finding]:
     """If both directions of a link have a finding, keep only the more severe finding."""
     worst: dict[frozenset[str], Finding] = {}
     for finding in findings:
-        if finding.subject == LINK and finding.other_host:
+        if finding.category == LINK and finding.other_host:
             pair = frozenset((finding.host, finding.other_host))
             if pair not in worst or _ORDER.index(severity_of(finding)) < _ORDER.index(severity_of(worst[pair])):
                 worst[pair] = finding
     yield from (
         finding
         for finding in findings
-        if finding.subject != LINK
+        if finding.category != LINK
         or not finding.other_host
         or worst[frozenset((finding.host, finding.other_host))] is finding
     )

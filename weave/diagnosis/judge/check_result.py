@@ -91,14 +91,14 @@ def _merge_path_findings(paths: Sequence[PathCheckResult]) -> list[Finding]:
     ]
     has_cause = any(is_endpoint and is_broken(finding) for is_endpoint, finding in findings)
     return merge_findings(
-        finding for is_endpoint, finding in findings if is_endpoint or finding.subject != PACKETS or not has_cause
+        finding for is_endpoint, finding in findings if is_endpoint or finding.category != PACKETS or not has_cause
     )
 
 
 def _compare_with_other_addresses(finding: Finding, path: PathCheckResult, paths: Sequence[PathCheckResult]) -> Finding:
     """Prefix an error with its address if another address of the name works. With a fallback, return a warning."""
     failing, working = path.trace.destination.address, _working_paths_of_same_name(path, paths)
-    if not is_broken(finding) or finding.subject == "names" or not working or is_path_working(path):
+    if not is_broken(finding) or finding.category == "names" or not working or is_path_working(path):
         return finding
     versions = {other.trace.destination.address.version for other in working}
     family = "" if failing.version in versions else f"over IPv{failing.version} "
@@ -175,7 +175,7 @@ def _summarise_working_paths(paths: Sequence[PathCheckResult], findings: Sequenc
     )
     # An external client sends no probes itself, and a silent router cannot evaluate policy for that client.
     is_evaluated = source.is_on_overlay or not any(
-        finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
+        finding.category == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
     is_certain = is_evaluated and any(probes.has_passed for probes in probes_that_decide_verdict(paths[0]))
     verb = "reaches" if is_certain else "may reach"

@@ -48,15 +48,15 @@ def downgrade_unconfirmed_errors(
 
 def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
     """Return whether pings between two hosts were lost, but neither a router nor a setting confirms the loss."""
-    if loss.subject != LINK or not loss.has_code(*PING_FAILURES):
+    if loss.category != LINK or not loss.has_code(*PING_FAILURES):
         return False
     pair = {loss.host, loss.other_host}
 
     def confirms(finding: Finding) -> bool:
-        if finding.subject == LINK and codes.basis_of(finding) is Basis.MEASURED:  # another result of ping
+        if finding.category == LINK and codes.basis_of(finding) is Basis.MEASURED:  # another result of ping
             return False
-        affects_all_links = finding.subject in LOSS_CAUSES or (
-            finding.subject == "firewall" and bool(finding.other_host)
+        affects_all_links = finding.category in LOSS_CAUSES or (
+            finding.category == "firewall" and bool(finding.other_host)
         )
         return {finding.host, finding.other_host} == pair or (affects_all_links and finding.host in pair)
 
@@ -66,13 +66,13 @@ def _is_seen_only_by_ping(loss: Finding, findings: Sequence[Finding]) -> bool:
 def _is_unused_error(finding: Finding, usage: NetworkUsage) -> bool:
     if finding.has_code(codes.VIP_FAULT):
         return not usage.is_ownerless_vip_in_use
-    is_failed_link = is_broken(finding) and finding.subject == LINK and bool(finding.other_host)
+    is_failed_link = is_broken(finding) and finding.category == LINK and bool(finding.other_host)
     return is_failed_link and not usage.idle_hosts.isdisjoint((finding.host, finding.other_host))
 
 
 def _is_failure_between_hosts(finding: Finding) -> bool:
     """Return whether a router or the probes have observed that two hosts cannot communicate."""
-    return (is_broken(finding) and finding.subject in (LINK, "mesh")) or finding.has_code(codes.ROUTER_UNRESPONSIVE)
+    return (is_broken(finding) and finding.category in (LINK, "mesh")) or finding.has_code(codes.ROUTER_UNRESPONSIVE)
 
 
 def _is_underlay_setting(finding: Finding) -> bool:
@@ -82,9 +82,9 @@ def _is_underlay_setting(finding: Finding) -> bool:
     """
     return (
         finding.has_code(codes.PEER_UNROUTABLE, codes.PEER_MISROUTED)
-        or finding.subject == "underlay"
-        or (finding.subject == "firewall" and bool(finding.other_host))
-        or (finding.subject == "forwarding" and finding.has_code(codes.BRIDGE_PORT_DOWN, codes.BRIDGE_PORT_BLOCKED))
+        or finding.category == "underlay"
+        or (finding.category == "firewall" and bool(finding.other_host))
+        or (finding.category == "forwarding" and finding.has_code(codes.BRIDGE_PORT_DOWN, codes.BRIDGE_PORT_BLOCKED))
     )
 
 

@@ -16,17 +16,17 @@ def broken_return_route_steps(steps: Sequence[Finding], backend: str, client: IP
     """Return a failed step if a backend that sees its clients' addresses does not route its replies through weave."""
     if any(step.has_code(codes.ROUTE_OUTSIDE_WEAVE) for step in steps):
         return [codes.RETURN_ROUTE_BYPASSES_WEAVE.finding(backend=backend, client=client)]
-    return [step for step in steps if step.subject == "route" and is_broken(step)]
+    return [step for step in steps if step.category == "route" and is_broken(step)]
 
 
 def find_blocking_steps(trace: TwoWayTrace) -> Blocks:
     """Return the policy denials, firewall rules and routes that may block a packet."""
     return {
         # A rule that stops only the probes must not be hidden by a rule that may stop any source.
-        (direction.host, step.code if step.has_code(codes.FIREWALL_MATCHES_CLIENT) else step.subject): step
+        (direction.host, step.code if step.has_code(codes.FIREWALL_MATCHES_CLIENT) else step.category): step
         for direction in reversed(trace.directions)
         for step in direction.steps
-        if (step.subject in (*HOST_STEPS, "route") and severity_of(step) != OK) or step.has_code(codes.POLICY_DENIES)
+        if (step.category in (*HOST_STEPS, "route") and severity_of(step) != OK) or step.has_code(codes.POLICY_DENIES)
         if not step.has_code(codes.FIREWALL_FILTERS_MAC)  # reported for every address, so it would hide other rules
     }
 
@@ -56,5 +56,5 @@ def unevaluated_policy_warnings(trace: TwoWayTrace, flow: str, client: str) -> l
         codes.CLIENT_POLICY_NOT_EVALUATED.finding(flow=flow, client=client, peer=direction.host)
         for direction in trace.directions
         if not trace.policy_denials
-        and any(step.subject in ("router", "policy") and severity_of(step) != OK for step in direction.steps)
+        and any(step.category in ("router", "policy") and severity_of(step) != OK for step in direction.steps)
     ]

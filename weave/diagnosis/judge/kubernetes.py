@@ -26,7 +26,7 @@ CLUSTER_IP_FAILURES = (
 def is_allowed_by_policy(trace: TwoWayTrace) -> bool:
     """Return whether both hosts have evaluated and allowed a connection between two attached containers."""
     return not any(
-        step.subject in ("policy", "router")
+        step.category in ("policy", "router")
         or step.has_code(
             codes.NOT_ADMITTED, codes.ENDPOINT_MOVED, codes.CONTAINER_NOT_INSPECTED, codes.INTERFACE_MISSING
         )

@@ -69,7 +69,7 @@ def path_findings(path: PathCheckResult) -> list[Finding]:
     if not has_passed:
         causes = _merge_unresponsive_router_findings(causes)
     tests = [*_dns_and_quality_findings(path, causes), *_slow_connection_warnings(path)]
-    quality = [finding for finding in tests if finding.subject == QUALITY]
+    quality = [finding for finding in tests if finding.category == QUALITY]
     # The probe bursts measure loss more accurately than the few probes of a port.
     lost = [
         verdict
@@ -78,7 +78,7 @@ def path_findings(path: PathCheckResult) -> list[Finding]:
     ]
     symptoms = quality if has_passed else [*lost, *quality]
     if not symptoms:
-        return [*(cause for cause in causes if cause.subject not in (LIMIT, QUEUE)), *lost, *tests]
+        return [*(cause for cause in causes if cause.category not in (LIMIT, QUEUE)), *lost, *tests]
     root_cause = _likeliest_cause(causes, symptoms[0])
     if root_cause is None:
         return [*causes, *lost, *tests]
@@ -93,7 +93,7 @@ def hosts_by_loss(paths: Sequence[PathCheckResult]) -> dict[str, set[str]]:
     hosts: dict[str, set[str]] = {}
     for path in paths:
         for finding in path_findings(path):
-            if finding.subject in (PACKETS, QUALITY):
+            if finding.category in (PACKETS, QUALITY):
                 hosts.setdefault(finding.code, set()).update(direction.host for direction in path.trace.directions)
     return hosts
 
@@ -105,7 +105,7 @@ def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Fin
     """
     deciding = sorted(probes_that_decide_verdict(path), key=lambda probes: probes.verdict.has_code(*SILENT_UDP))
     forward = path.trace.directions[0]
-    egress_path = "".join(step.text for step in forward.steps if (step.subject, severity_of(step)) == ("forward", OK))
+    egress_path = "".join(step.text for step in forward.steps if (step.category, severity_of(step)) == ("forward", OK))
     return [
         replace(
             probes.verdict,
@@ -121,9 +121,9 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
     source_host = path.trace.directions[0].host
     is_isolated = any(
-        cause.subject in ("router", "isolation")
+        cause.category in ("router", "isolation")
         or cause.has_code(codes.SERVICE_IN_OTHER_SUBNET)
-        or (cause.subject == "container" and cause.host == source_host)
+        or (cause.category == "container" and cause.host == source_host)
         for cause in causes
         if is_broken(cause)
     )
@@ -133,17 +133,17 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
     for step in path.dns_and_quality_findings:
         if has_listener_fault and step.has_code(codes.UDP_REPLIES_NOT_TESTED):
             continue
-        if step.subject == "egress" and (has_foreign_snat or (is_bypass_proven and not is_broken(step))):
+        if step.category == "egress" and (has_foreign_snat or (is_bypass_proven and not is_broken(step))):
             continue
-        if severity_of(step) != OK and not (is_isolated and step.subject == "names"):
-            is_disproved = step.subject == "router" and is_path_working(path)
+        if severity_of(step) != OK and not (is_isolated and step.category == "names"):
+            is_disproved = step.category == "router" and is_path_working(path)
             yield replace(step, host=step.host or source_host).qualified_if(is_disproved, Qualifier.PROBES_PASSED)
 
 
 def _likeliest_cause(causes: Sequence[Finding], symptom: Finding) -> Finding | None:
     """Return the first error, or else the first warning about a link, a suspect or a full accept queue."""
     errors = [cause for cause in causes if is_broken(cause)]
-    suspects = [cause for cause in causes if cause.subject == LINK or _may_drop_packets(cause)]
+    suspects = [cause for cause in causes if cause.category == LINK or _may_drop_packets(cause)]
     if symptom.has_code(codes.PROBES_UNANSWERED):
         suspects += [cause for cause in causes if cause.has_code(codes.SERVER_NOT_ACCEPTING)]
     return next(iter(errors or suspects), None)
@@ -152,12 +152,12 @@ def _likeliest_cause(causes: Sequence[Finding], symptom: Finding) -> Finding | N
 def _may_drop_packets(step: Finding) -> bool:
     """Return whether a step names something that drops packets, rather than a limit of the probes."""
     is_about_probes = step.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_MATCHES_CLIENT, codes.FIREWALL_FILTERS_MAC)
-    return step.subject in SUSPECTS and not is_about_probes and codes.basis_of(step) is not Basis.NOT_TESTED
+    return step.category in SUSPECTS and not is_about_probes and codes.basis_of(step) is not Basis.NOT_TESTED
 
 
 def _add_symptom_as_evidence(cause: Finding, symptom: Finding) -> Finding:
     """Return a root cause with a symptom as its evidence. The cause is at least as severe as the symptom."""
-    measurement = symptom.evidence if symptom.subject == QUALITY else ""
+    measurement = symptom.evidence if symptom.category == QUALITY else ""
     is_confirmed = cause.has_code(codes.TBF_BURST_TOO_SMALL) and symptom.has_code(codes.LARGE_REPLIES_NOT_TESTED)
     explained = replace(as_cause_of(cause, symptom), evidence=cause.evidence or measurement or symptom.cause)
     return explained.qualified_if(is_confirmed, Qualifier.EXPLAINS_FAILURE)
@@ -169,7 +169,7 @@ def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
         (finding for finding in causes if finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.TRACE_HOST_UNREACHABLE)),
         None,
     )
-    links = [finding for finding in causes if finding.subject == LINK]
+    links = [finding for finding in causes if finding.category == LINK]
     if unresponsive is None or not (links or unresponsive.has_code(codes.TRACE_HOST_UNREACHABLE)):
         return causes
     merged = replace(unresponsive, evidence=links[0].cause if links else "").qualified(Qualifier.EXPLAINS_FAILURE)
@@ -182,7 +182,7 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
     If the path passed its probes, errors become warnings, and the warnings that the replies contradict are omitted. If
     some probes were lost, keep every possible cause of packet loss.
     """
-    is_lossy = any(step.subject == QUALITY for step in path.dns_and_quality_findings)
+    is_lossy = any(step.category == QUALITY for step in path.dns_and_quality_findings)
     has_reply = any(probes.answered_count for probes in probes_that_decide_verdict(path))
     directions = path.trace.directions
     for direction, opposite in zip(directions, reversed(directions), strict=True):
@@ -190,14 +190,14 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
             is_disproved = has_passed and _would_probes_detect_fault(step, path)
             is_suspect = is_lossy and _may_drop_packets(step)
             may_drop_replies = not has_reply and step.has_code(*PORT_RULES)
-            if severity_of(step) == OK or step.subject == "names":  # real queries have tested DNS
+            if severity_of(step) == OK or step.category == "names":  # real queries have tested DNS
                 continue
             if is_disproved and step.has_code(*LISTENER_FAULTS) and path.trace.destination.is_on_overlay:
                 continue  # a REDIRECT or TPROXY rule in the destination serves the port
-            is_refuted = is_disproved and step.subject in DISPROVED_BY_REPLY
+            is_refuted = is_disproved and step.category in DISPROVED_BY_REPLY
             if is_broken(step) or is_suspect or may_drop_replies or not is_refuted:
                 yield replace(
-                    step, host=direction.host, other_host=opposite.host if step.subject == LINK else ""
+                    step, host=direction.host, other_host=opposite.host if step.category == LINK else ""
                 ).qualified_if(is_broken(step) and is_disproved, Qualifier.PROBES_PASSED)
 
 
@@ -206,6 +206,6 @@ def _would_probes_detect_fault(step: Finding, path: PathCheckResult) -> bool:
     if step.has_code(*LISTENER_FAULTS):
         return not any(probes.is_answered_by_http_proxy for probes in path.probe_results)
     if step.has_code(codes.VETH_MTU_TOO_SMALL):
-        return any(test.subject == SIZE for test in path.dns_and_quality_findings)
+        return any(test.category == SIZE for test in path.dns_and_quality_findings)
     # The kernel completes handshakes for a blocked server, and a reply does not show the source address after SNAT.
     return not step.has_code(codes.SERVER_NOT_ACCEPTING, codes.SERVER_NOT_READING, codes.EGRESS_FOREIGN_SNAT)

@@ -43,7 +43,7 @@ def filtered_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence
     errors = [finding for finding in findings if is_broken(finding)]
     is_explained = all(
         error.has_code(*UNCERTAIN_DROPS, codes.LARGE_SEGMENTS_LOST)
-        or (error.subject == PACKETS and not error.has_code(*LOSSES_BELOW_FIREWALL))
+        or (error.category == PACKETS and not error.has_code(*LOSSES_BELOW_FIREWALL))
         for error in errors
     )
     if not (errors and is_explained and any(map(_has_probe_filter, paths))):
@@ -92,15 +92,15 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
         list(path.dns_and_quality_findings),
         [probes for probes in probes_that_decide_verdict(path) if probes.protocol != "icmp"],
     )
-    size_steps = [step for step in steps if step.subject == SIZE]
+    size_steps = [step for step in steps if step.category == SIZE]
     if lost := [step for step in size_steps if severity_of(step) != OK]:
-        return [*(step for step in steps if step.subject not in (SIZE, QUALITY)), replace(lost[0], subject=QUALITY)]
+        return [*(step for step in steps if step.category not in (SIZE, QUALITY)), replace(lost[0], category=QUALITY)]
     if not path.flows_expected_to_connect and any(probes.has_failed for probes in ports):  # a guessed port
-        return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
+        return [_as_unconfirmed(step) if step.category == QUALITY else step for step in steps]
     if not ports or any(map(_has_failed_probe, ports)):
         return steps
     if any(not probes.has_passed or probes.protocol == "sctp" for probes in ports):
-        return [_as_unconfirmed(step) if step.subject == QUALITY else step for step in steps]
+        return [_as_unconfirmed(step) if step.category == QUALITY else step for step in steps]
     flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
     if any(probes.protocol == "icmp" and not probes.answered_count for probes in path.probe_results):
         if not size_steps:
@@ -118,7 +118,7 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
         steps = [*others, codes.LARGE_REPLIES_NOT_TESTED.finding(target=target, evidence=large_pings.evidence)]
     return [
         codes.PINGS_LOST.finding(flows=flows, target=target, evidence=step.evidence)
-        if step.subject == QUALITY and is_broken(step)
+        if step.category == QUALITY and is_broken(step)
         else step
         for step in steps
     ]
@@ -130,7 +130,7 @@ def _has_failed_probe(probes: ProbeResult) -> bool:
 
 def reassess_sctp_probes(probes: ProbeResult) -> ProbeResult:
     """Return the probes of a flow, with a warning in place of a failure if pings were sent in place of SCTP."""
-    is_lost_ping = probes.protocol == "sctp" and probes.verdict.subject == PACKETS
+    is_lost_ping = probes.protocol == "sctp" and probes.verdict.category == PACKETS
     return replace(probes, verdict=_as_unconfirmed(probes.verdict)) if is_lost_ping else probes
 
 
@@ -225,5 +225,5 @@ def _may_lack_hairpinning(path: PathCheckResult) -> bool:
 def has_unexplained_loss(result: CheckResult) -> bool:
     """Return whether probes were lost without a known cause. A qdisc may only have delayed them."""
     return bool(result.errors) and all(
-        error.subject in (PACKETS, QUALITY) or error.has_code(codes.QDISC) for error in result.errors
+        error.category in (PACKETS, QUALITY) or error.has_code(codes.QDISC) for error in result.errors
     )

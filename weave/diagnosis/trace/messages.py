@@ -152,7 +152,7 @@ def encode_steps(steps: Sequence[Finding]) -> Mapping[str, Plain]:
 
 
 def _step_row(step: Finding) -> tuple[str, str, str]:
-    return step.subject, severity_of(step), step.text
+    return step.category, severity_of(step), step.text
 
 
 def _encode_step_fix(step: Finding) -> Plain:
@@ -220,7 +220,7 @@ def encode_findings(findings: Sequence[Finding], *, with_untested: bool = False)
     affected = [sorted(finding.affected_ids)[:MAX_AFFECTED] for finding in known]
     for finding in known:
         texts = (finding.cause, finding.remedy, finding.fix_command, finding.evidence, finding.other_host)
-        rows.append([severity_of(finding), finding.subject, *(part[:MAX_TEXT] for part in texts)])
+        rows.append([severity_of(finding), finding.category, *(part[:MAX_TEXT] for part in texts)])
         if sum(len(part) for columns in (*rows, *affected[: len(rows)]) for part in columns) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
             break
@@ -271,9 +271,9 @@ def _decode_qualifiers(value: object) -> frozenset[Qualifier]:
 
 
 def _decode_finding(host: str, value: object, code: str, qualifiers: object) -> Finding:
-    severity, subject, cause, remedy, command, seen, other = _FINDING.decode(value, "a finding")
+    severity, category, cause, remedy, command, seen, other = _FINDING.decode(value, "a finding")
     finding = Finding(
-        code, subject, cause, remedy, command, seen, host, other, qualifiers=_decode_qualifiers(qualifiers)
+        code, category, cause, remedy, command, seen, host, other, qualifiers=_decode_qualifiers(qualifiers)
     )
     return as_reported(finding, severity)
 
@@ -311,6 +311,6 @@ def decode_address(value: object) -> IPAddress:
 
 
 def _decode_step(step: Sequence[Any], fields: object, code: str) -> Finding:
-    subject, severity, message = step
+    category, severity, message = step
     parts = (message,) if fields == [] else _STEP_FIX.decode(fields, "the parts of a step")
-    return as_reported(Finding(code, subject, *parts), severity)
+    return as_reported(Finding(code, category, *parts), severity)

@@ -66,7 +66,7 @@ def observe_without_probes(published: PublishedTrace) -> ConnectionObservations 
         replace(step, host=direction.host)
         for direction in trace.directions
         for step in list_problems(direction.steps)
-        if step.subject == "policy"
+        if step.category == "policy"
     ]
     if any(finding.has_code(codes.POLICY_DENIES) for finding in findings):
         return ConnectionObservations(source, published.frontend, host, findings=findings)

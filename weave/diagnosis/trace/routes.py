@@ -36,7 +36,7 @@ def route_steps(path: TraceContext) -> Iterator[Finding]:
         yield from _egress_bypass_steps(path, lookup)
     if host is not None and host.peer_route is not None and underlay_ip is not None:
         yield from (
-            replace(finding, subject="underlay").qualified_if(
+            replace(finding, category="underlay").qualified_if(
                 Qualifier.HARMLESS in finding.qualifiers, Qualifier.UNCONFIRMED
             )
             for finding in peer_route_findings(path.status, underlay_ip, host.peer_route, path.dst.host)
@@ -160,7 +160,7 @@ def _egress_steps(path: TraceContext, host: HostNetnsFacts) -> Iterator[Finding]
             container=path.src.display_name, egress_ip=egress.address, version=address.version
         )
     elif disabled := forwarding_findings(host, address.version):
-        yield replace(disabled[0], subject="forward")
+        yield replace(disabled[0], category="forward")
     elif route is not None and not route.device:
         packets = "replies" if path.flow.is_return_path else "packets"
         sender = path.flow.transit_container_ip or path.src.display_name

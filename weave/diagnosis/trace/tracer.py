@@ -61,7 +61,7 @@ class Tracer:
         )
         directions = await gather(lambda side: self.trace_direction(status, *side), [*sides, *extra])
         if extra:  # show that host only if it blocks the packet
-            blocks = [step for step in list_problems(directions[1].steps) if step.subject in HOST_STEPS]
+            blocks = [step for step in list_problems(directions[1].steps) if step.category in HOST_STEPS]
             if flow.all_probes_succeeded:
                 blocks = [step for step in blocks if step.has_code(codes.EGRESS_FOREIGN_SNAT)]
             directions[1] = replace(directions[1], steps=blocks)
@@ -132,5 +132,5 @@ def _is_repairable_by_reconcile(step: Finding) -> bool:
 
     Faults inside a running container do not qualify, because the router changes no settings there.
     """
-    is_inside = step.subject == "container" and step.is_safe_to_fix
-    return step.subject in REPAIRABLE and not is_inside
+    is_inside = step.category == "container" and step.is_safe_to_fix
+    return step.category in REPAIRABLE and not is_inside

@@ -546,7 +546,7 @@ class ClusterController:
             yield codes.CLUSTER_LEFT.finding(cluster=self.state.local_cluster.name)
             return
         for cluster, (_, detail) in self.state.conflicting_clusters.items():
-            yield codes.CLUSTER_IGNORED.finding(subject="router", cluster=cluster.name, reason=detail)
+            yield codes.CLUSTER_IGNORED.finding(category="router", cluster=cluster.name, reason=detail)
         yield from self._route_conflicts.values()
         yield from (
             problem

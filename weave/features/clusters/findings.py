@@ -100,13 +100,13 @@ class ClusterHealth:
         elif cluster in state.conflicting_clusters:
             yield codes.CLUSTER_IGNORED.finding(cluster=cluster.name, reason=state.conflicting_clusters[cluster][1])
         elif range_ in self.route_conflicts:
-            yield replace(self.route_conflicts[range_], subject="clusters")
+            yield replace(self.route_conflicts[range_], category="clusters")
         elif cluster == state.local_cluster:
             return
         elif not any(
             peer in self.reachable_peers for peer, member_of in state.clusters_by_peer.items() if member_of == cluster
         ):
-            yield codes.CLUSTER_UNREACHABLE.finding(subject="clusters", cluster=cluster.name)
+            yield codes.CLUSTER_UNREACHABLE.finding(category="clusters", cluster=cluster.name)
         elif owner is None:
             yield codes.CLUSTER_ADDRESS_UNKNOWN.finding(cluster=cluster.name, destination=destination)
         else:
