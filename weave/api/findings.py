@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import ClassVar, Literal
 
 from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 
 Severity = Literal["broken", "doubt", "note", "ok"]
 UNCLASSIFIED = "unclassified"
@@ -57,6 +58,35 @@ class Basis(StrEnum):
     INFERRED = "inferred"
     """A setting implies it."""
     NOT_TESTED = "not-tested"
+
+
+class Scope(StrEnum):
+    """The kind of a subject. The values are stored in incidents."""
+
+    REACHABILITY = "reachability"
+    HOST = "host"
+    """A setting or a component of a reachable host. Without a peer: of the whole network."""
+    LINK = "link"
+    WORKLOAD = "workload"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Subject:
+    """What a finding is about. Two hosts may have one nickname, so a host is identified by its peer name."""
+
+    scope: Scope
+    peer: PeerName
+    name: str = ""
+    """For a workload, PROJECT/SERVICE or the container's name. For a link, the other peer."""
+
+    @property
+    def peers(self) -> set[PeerName]:
+        """Return the hosts whose removal removes the subject."""
+        return {self.peer, PeerName(self.name)} if self.scope is Scope.LINK else {self.peer}
+
+
+NETWORK = Subject(Scope.HOST, PeerName(""))
+"""The subject of the findings that name no host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +148,8 @@ class Finding:
     """The lookup that the finding describes. The check probes its addresses, or its unresponsive servers."""
     affected_ids: frozenset[str] = frozenset()
     """The containers whose labels, sites, services or ports the finding is about. They need not fail requests."""
+    subject: Subject = NETWORK
+    """The judge derives the subject from `container`, `affected_ids`, `host` and `other_host`."""
 
     @property
     def text(self) -> str:

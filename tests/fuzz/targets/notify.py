@@ -4,11 +4,12 @@ from contextlib import suppress
 
 import h11
 
+from weave.api.findings import Scope, Subject
 from weave.api.notify import ReceiverFormat
 from weave.controllers.lww import VersionedValue
 from weave.errors import LocalError
 from weave.features.notify import gossip
-from weave.features.notify.gossip import CODEC, Absence, Incident, Pause, Receiver, Scope, SentLog, Subject
+from weave.features.notify.gossip import CODEC, Absence, Incident, Pause, Receiver, SentLog
 from weave.features.notify.url import parse_url
 from weave.model.names import PeerName
 from weave.wire import WireError, pack, unpack

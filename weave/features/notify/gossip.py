@@ -13,44 +13,18 @@ another partition. Times are Unix times, because they must outlast the sender.
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Any
 
+from weave.api.findings import Scope, Subject
 from weave.api.notify import MAX_URL_CHARACTERS, RECEIVER_NAME, ReceiverFormat
 from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.features.notify.url import parse_url
 from weave.mesh import channels
-from weave.model.names import PeerName
 from weave.schema import BOOL, COUNT, TEXT, Codec, Key, Record, integer, list_of, map_of, one_of, text
 from weave.wire import WireError
 
 MAX_MESSAGES_PER_HOUR = 10
 MAX_TEXT = 255
-
-
-class Scope(StrEnum):
-    """What has failed."""
-
-    REACHABILITY = "reachability"
-    HOST = "host"
-    """A setting or a component of a reachable host. Without a peer: of the whole network."""
-    LINK = "link"
-    WORKLOAD = "workload"
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class Subject:
-    """The identity of an incident, which stays the same while its findings age or change their code."""
-
-    scope: Scope
-    peer: PeerName
-    name: str = ""
-    """For a workload, PROJECT/SERVICE or the container's name. For a link, the other peer."""
-
-    @property
-    def peers(self) -> set[PeerName]:
-        """Return the hosts whose removal ends the incident."""
-        return {self.peer, PeerName(self.name)} if self.scope is Scope.LINK else {self.peer}
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from math import ceil, inf
 from random import Random
 from typing import NamedTuple
 
+from weave.api.findings import Subject
 from weave.api.notify import ReceiverFormat
 from weave.features.notify import messages
 from weave.features.notify.gossip import (
@@ -26,7 +27,6 @@ from weave.features.notify.gossip import (
     Incident,
     Receiver,
     SentLog,
-    Subject,
     Write,
 )
 from weave.features.notify.state import NotifyState

@@ -11,18 +11,16 @@ from enum import Enum, auto
 from weave.api import codes
 from weave.api.absence import ABSENCES
 from weave.api.check import CheckReport, FindingReport, parse_finding
-from weave.api.findings import Finding, FindingType
+from weave.api.findings import NETWORK, Finding, FindingType, Scope, Subject
 from weave.api.presence import HostState
 from weave.api.report import Report
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.api.workloads import compose_workload_of
 from weave.controllers.presence.view import Presence
-from weave.features.notify.gossip import MAX_TEXT, Absence, Incident, Scope, Subject
+from weave.features.notify.gossip import MAX_TEXT, Absence, Incident
 from weave.features.traffic.services.findings import service_findings
 from weave.model.names import PeerName
 
-NETWORK = Subject(Scope.HOST, PeerName(""))
-"""The subject of the findings that name no host."""
 UNREACHABLE_BY_STATE = {HostState.UNREACHABLE: codes.PEER_DOWN, HostState.STOPPED: codes.PEER_STOPPED}
 UNRESPONSIVE = (codes.ROUTER_UNRESPONSIVE, codes.ROUTER_MUST_RESTART)
 HOST_NOT_INSPECTED = (codes.HOST_NOT_CHECKED, codes.HOST_CHECK_TIMED_OUT, codes.NPC_TIMED_OUT, codes.ROUTER_STARTING)

@@ -7,12 +7,12 @@ import pytest
 from tests.unit.api.fake import SERVICE
 from tests.unit.features.notify.observations import container, crash, endpoint, observe
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import NETWORK, Finding, Qualifier, Scope, Subject
 from weave.controllers.presence.view import Presence
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
-from weave.features.notify.gossip import Absence, Incident, Scope, Subject
+from weave.features.notify.gossip import Absence, Incident
 from weave.features.notify.messages import describe_fault
-from weave.features.notify.survey import NETWORK, Outcome, Survey, build_survey, select_watched_hosts
+from weave.features.notify.survey import Outcome, Survey, build_survey, select_watched_hosts
 from weave.model.names import PeerName
 
 P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
