@@ -6,7 +6,7 @@ from typing import NotRequired, TypedDict
 
 MAX_URL_CHARACTERS = 1024
 MAX_PAUSE_S = 8 * 86_400
-TEST_DEADLINE_S = 25.0
+TEST_DEADLINE_S = 40.0
 """Longer than the timeout of a delivery."""
 RECEIVER_NAME = re.compile(r"[a-z0-9][a-z0-9_.-]{0,31}")
 NO_RECEIVER = "there is no receiver; to add one, run `weave notify add NAME`"

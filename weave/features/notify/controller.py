@@ -148,7 +148,8 @@ class NotifyController:
         receiver = self._require_receiver(name)
         line = f"test from {self._nickname_of(self._local_peer)}: weave can send notifications to {name}"
         try:
-            await self._deliver(parse_url(receiver.url), encode_body([line], receiver.format))
+            url = parse_url(receiver.url)
+            await self._deliver(url, encode_body([line], receiver.format, url))
         except WeaveError as exc:
             raise EnvironmentFailure(f"cannot deliver to the receiver {name}: {exc}") from exc
         self._sender.clear_failure(name)
@@ -248,7 +249,8 @@ class NotifyController:
 
     async def _send(self, due: Delivery) -> None:
         try:
-            await self._deliver(parse_url(due.receiver.url), encode_body(due.lines, due.receiver.format))
+            url = parse_url(due.receiver.url)
+            await self._deliver(url, encode_body(due.lines, due.receiver.format, url))
         except WeaveError as exc:
             log.warning("cannot deliver a notification", extra=fields(receiver=due.name, reason=exc))
             self._sender.record_failure(due.name, str(exc), trio.current_time())

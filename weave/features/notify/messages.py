@@ -13,12 +13,15 @@ from weave.api.notify import ReceiverFormat
 from weave.api.text.formatting import abbreviate_list
 from weave.features.notify.gossip import MAX_MESSAGES_PER_HOUR
 from weave.features.notify.survey import Fault, Outcome
+from weave.features.notify.url import ReceiverUrl
 from weave.model.durations import SECONDS_BY_UNIT
 
 MAX_MESSAGE_BYTES = 2000
 """Discord's limit, which is the lowest."""
 MAX_LINE_BYTES = 800
 MAX_LISTED_SITES = 3
+GOTIFY_PRIORITY = 8
+"""Gotify's default priority is 0, for which its phone app shows no notification."""
 ZERO_WIDTH_SPACE = "\u200b"
 RATE_LIMIT_NOTICE = f"The limit of {MAX_MESSAGES_PER_HOUR} messages an hour is reached; further changes are delayed."
 _SLACK_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
@@ -56,7 +59,7 @@ def _format_duration(seconds: float) -> str:
     return pluralise(max(round(seconds / SECONDS_BY_UNIT["m"]), 1), "minute")
 
 
-def encode_body(lines: Sequence[str], receiver_format: ReceiverFormat) -> Body | None:
+def encode_body(lines: Sequence[str], receiver_format: ReceiverFormat, url: ReceiverUrl) -> Body | None:
     """Return the body of a message; None for a heartbeat."""
     if receiver_format is ReceiverFormat.HEARTBEAT:
         return None
@@ -64,13 +67,15 @@ def encode_body(lines: Sequence[str], receiver_format: ReceiverFormat) -> Body |
     if receiver_format is ReceiverFormat.TEXT:
         return Body("text/plain; charset=utf-8", _fit(lines).encode())
     text = _fit([line.replace("@", f"@{ZERO_WIDTH_SPACE}").replace("](", f"]{ZERO_WIDTH_SPACE}(") for line in lines])
-    document = {
+    document: dict[str, object] = {
         "text": text.translate(_SLACK_ESCAPES),  # Slack and Mattermost
         "content": text,  # Discord
         "allowed_mentions": {"parse": []},
         "message": text,  # Gotify
         "body": text,  # Apprise
     }
+    if url.path.removesuffix("/").endswith("/message"):  # only Gotify: Mattermost rejects a number
+        document["priority"] = GOTIFY_PRIORITY
     return Body("application/json", json.dumps(document).encode())
 
 

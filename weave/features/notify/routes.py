@@ -44,6 +44,7 @@ async def _list_receivers(notify: Loader, _has_password: bool, call: ApiCall) ->
         "url", ArgumentType.TEXT, "The URL, which is a secret.", "https://ntfy.example.com/home", required=True
     ),
     ArgumentSpec("format", ArgumentType.TEXT, "text (the default), json or heartbeat.", "text"),
+    timeout_s=TEST_DEADLINE_S,
 )
 async def _add_receiver(notify: Loader, has_password: bool, call: ApiCall) -> ApiReply:
     if not has_password:

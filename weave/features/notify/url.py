@@ -10,12 +10,14 @@ from ipaddress import IPv6Address
 from string import punctuation
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
+import idna
+
 from weave.api.notify import MAX_URL_CHARACTERS
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
 
 DEFAULT_PORTS = {"http": 80, "https": 443}
-_HOST = re.compile(r"[a-z0-9_.-]+|[0-9a-f:.]+")
+_HOST = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f:]*:[0-9a-f.]*")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -31,6 +33,11 @@ class ReceiverUrl:
     authorization: str
     """The header for the URL's user and password; empty if the URL has neither."""
 
+    @property
+    def path(self) -> str:
+        """Return the path without the query."""
+        return self.target.partition("?")[0]
+
 
 def parse_url(text: str) -> ReceiverUrl:
     """Parse an HTTP or HTTPS URL; raise `LocalError` if it is invalid."""
@@ -41,7 +48,9 @@ def parse_url(text: str) -> ReceiverUrl:
     try:
         parts = urlsplit(text)
         port = parts.port
-        host = (parts.hostname or "").encode("idna").decode()
+        host = parts.hostname or ""
+        if not host.isascii():  # Python's codec is IDNA 2003, which maps straße.example to another domain
+            host = idna.encode(host, uts46=True).decode()
     except ValueError:
         raise LocalError("the URL has an invalid host or port") from None  # the cause quotes the URL
     if parts.scheme not in DEFAULT_PORTS:

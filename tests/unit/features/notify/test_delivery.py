@@ -10,7 +10,7 @@ import trio.testing
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.notify import delivery
 from weave.features.notify.messages import Body
-from weave.features.notify.url import parse_url
+from weave.features.notify.url import ReceiverUrl, parse_url
 
 URL = parse_url("http://user:p%40ss@secret.example.com:8080/secret/ü?auth=secret#fragment")
 
@@ -34,11 +34,11 @@ class FakeNetwork:
         raise OSError(f"all attempts to connect to {address} failed") from ConnectionRefusedError(111, "refused")
 
 
-async def exchange(response: bytes, body: Body | None = None) -> bytes:
+async def exchange(response: bytes, body: Body | None = None, url: ReceiverUrl = URL) -> bytes:
     client, server = trio.testing.memory_stream_pair()
     await server.send_all(response)
     await server.send_eof()
-    await delivery.send_request(client, URL, body)
+    await delivery.send_request(client, url, body)
     return bytes(await server.receive_some())
 
 
@@ -75,7 +75,7 @@ async def test_a_silent_receiver_times_out(
 
     FakeNetwork(monkeypatch, "192.0.2.1")
     monkeypatch.setattr(trio, "open_tcp_stream", connect)
-    with pytest.raises(EnvironmentFailure, match="no response in 20 s"):
+    with pytest.raises(EnvironmentFailure, match="no response in 35 s"):
         await delivery.deliver(URL, None)
 
 
@@ -121,3 +121,53 @@ def test_an_invalid_url_is_not_quoted(url: str) -> None:
     with pytest.raises(LocalError) as raised:
         parse_url(url)
     assert "secret" not in str(raised.value) + repr(URL)
+
+
+@pytest.mark.parametrize("silent_servers", [1, 2])
+async def test_silent_name_servers_only_delay_a_delivery(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, silent_servers: int
+) -> None:
+    client, server = trio.testing.memory_stream_pair()
+
+    async def resolve(_host: str, port: int, **_options: object) -> list[Any]:
+        await trio.sleep(5.01 * silent_servers)
+        return [(0, 0, 0, "", ("192.0.2.1", port))]
+
+    async def connect(_address: str, _port: int) -> trio.abc.Stream:
+        return client
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", resolve)
+    monkeypatch.setattr(trio, "open_tcp_stream", connect)
+    await server.send_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")  # the body never arrives
+    await delivery.deliver(URL, None)
+    assert (await server.receive_some()).startswith(b"GET ")
+
+
+@pytest.mark.parametrize("path", ["/notify/home", "/apprise/notify/home/?tag=all", "/notify"])
+async def test_apprise_without_targets_is_a_failure(path: str) -> None:
+    url, body = parse_url(f"http://apprise.example{path}"), Body("application/json", b"{}")
+    await exchange(b"HTTP/1.1 200 OK\r\n\r\n", body, url)
+    with pytest.raises(EnvironmentFailure, match="Apprise has notified no one"):
+        await exchange(b"HTTP/1.1 204 No Content\r\n\r\n", body, url)
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"Content-Length: 14\r\n\r\nOK (not found)",
+        b"Transfer-Encoding: chunked\r\n\r\n2\r\nOK\r\nc\r\n (not found)\r\n0\r\n\r\n",
+        b"\r\nOK (rate limited)",
+    ],
+)
+async def test_a_ping_that_healthchecks_ignores_is_a_failure(rest: bytes) -> None:
+    await exchange(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nOK")
+    with pytest.raises(EnvironmentFailure, match="the ping was ignored"):
+        await exchange(b"HTTP/1.1 200 OK\r\n" + rest)
+
+
+@pytest.mark.parametrize(
+    ("written", "host"),
+    [("Straße.example", "xn--strae-oqa.example"), ("my_ntfy.lan.", "my_ntfy.lan."), ("[2001:db8::1]", "2001:db8::1")],
+)
+def test_a_host_name_is_encoded_as_browsers_do(written: str, host: str) -> None:
+    assert parse_url(f"https://{written}/a").host == host

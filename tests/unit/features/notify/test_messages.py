@@ -7,10 +7,11 @@ import pytest
 from weave.api.notify import ReceiverFormat
 from weave.features.notify.messages import describe_all_clear, encode_body
 from weave.features.notify.survey import Outcome
+from weave.features.notify.url import parse_url
 
 
 def encode(*lines: str, receiver_format: ReceiverFormat = ReceiverFormat.JSON) -> str:
-    body = encode_body(lines, receiver_format)
+    body = encode_body(lines, receiver_format, parse_url("https://chat.example/hooks/a"))
     assert body is not None
     return body.data.decode()
 
@@ -44,3 +45,10 @@ def test_an_all_clear_has_the_duration(seconds: int, text: str) -> None:
         describe_all_clear("shop-db-1 on home2", Outcome.RECOVERED, seconds)
         == f"ok again after {text}: shop-db-1 on home2"
     )
+
+
+@pytest.mark.parametrize(("path", "priority"), [("/message?token=a", 8), ("/gotify/message", 8), ("/hooks/a", None)])
+def test_only_gotify_gets_a_priority(path: str, priority: int | None) -> None:
+    body = encode_body(["down"], ReceiverFormat.JSON, parse_url(f"https://example.com{path}"))
+    assert body is not None
+    assert json.loads(body.data).get("priority") == priority
