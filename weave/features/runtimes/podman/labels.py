@@ -7,6 +7,7 @@ and while the container is a pod, which other containers can join. Unknown label
 
 import logging
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -26,7 +27,7 @@ from weave.features.runtimes.podman.processes import find_databases
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.model.labels import LABELS_UNKNOWN, Labels
-from weave.model.policy_labels import DENY_ALL, override_labels
+from weave.model.policy_labels import DENY_ALL, POLICY_LABELS, override_labels
 from weave.model.runtime_containers import ContainerDetails, Health
 from weave.model.withheld_labels import check_container_labels
 from weave.system.procfs import PROC
@@ -42,6 +43,15 @@ UNKNOWN: Labels = {LABELS_UNKNOWN: "true"}
 NOT_FOUND = "no database of a running Podman has the container; a router in a container needs the host's PID namespace"
 
 
+@dataclass(frozen=True, slots=True)
+class UnusableLabels:
+    """The reason why the labels of a container are unknown."""
+
+    reason: str
+    policy_labels: tuple[str, ...] = ()
+    """The policy labels that the container is known to have. They count as empty, which allows nothing."""
+
+
 class ContainerFinder:
     """Finds containers in the databases of the running Podman processes. Blocking."""
 
@@ -50,10 +60,10 @@ class ContainerFinder:
         self._last_reads: dict[str, tuple[Path, StatSignature]] = {}
         """The database in which each pod was found, and the file's signature before that read."""
 
-    def find(self, container_ids: Collection[str]) -> dict[str, PodmanContainer | str]:
+    def find(self, container_ids: Collection[str]) -> dict[str, PodmanContainer | UnusableLabels]:
         """Return each container, or the reason why its labels are unknown."""
         missing = set(container_ids)
-        results: dict[str, PodmanContainer | str] = {}
+        results: dict[str, PodmanContainer | UnusableLabels] = {}
         reason = NOT_FOUND
         for path in find_databases(self._proc_directory):
             signature = stat_signature(path)
@@ -67,9 +77,9 @@ class ContainerFinder:
             missing -= containers.keys()
             if not missing:
                 break
-        return results | dict.fromkeys(missing, reason)
+        return results | dict.fromkeys(missing, UnusableLabels(reason))
 
-    def find_changed_pods(self, container_ids: Collection[str]) -> dict[str, PodmanContainer | str]:
+    def find_changed_pods(self, container_ids: Collection[str]) -> dict[str, PodmanContainer | UnusableLabels]:
         """Return those of these pods whose database has changed, and forget all other pods."""
         self._last_reads = {pod: read for pod, read in self._last_reads.items() if pod in container_ids}
         unchanged = {pod for pod, (path, signature) in self._last_reads.items() if stat_signature(path) == signature}
@@ -77,11 +87,12 @@ class ContainerFinder:
         return self.find(changed) if changed else {}
 
 
-def _check_label_limits(container: PodmanContainer) -> PodmanContainer | str:
+def _check_label_limits(container: PodmanContainer) -> PodmanContainer | UnusableLabels:
     try:
         check_container_labels(labels_for_policy_selectors(container.labels))
     except LocalError as exc:
-        return str(exc)
+        declared = close_misspelt_policy_labels(container.labels)
+        return UnusableLabels(str(exc), tuple(label for label in POLICY_LABELS if label in declared))
     return container
 
 
@@ -120,11 +131,11 @@ class PodmanLabelController:
         self._defined_services.pop(container_id, None)  # each start of a container defines its service
         results = await trio.to_thread.run_sync(self._finder.find, [container_id], limiter=self._finder_limiter)
         container = results[container_id]
-        if isinstance(container, str):
+        if isinstance(container, UnusableLabels):
             self._containers.pop(container_id, None)
             log.warning(
                 "cannot read the labels of a container; retrying",
-                extra=fields(container=container_id, reason=container),
+                extra=fields(container=container_id, reason=container.reason),
             )
             return {**UNKNOWN, **DENY_ALL}
         self._containers[container_id] = container
@@ -159,19 +170,19 @@ class PodmanLabelController:
             if attachment.container in results:
                 labels = choose_labels(attachment, previous.get(attachment.container), results[attachment.container])
                 await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
-        self._containers |= {key: result for key, result in results.items() if not isinstance(result, str)}
+        self._containers |= {key: result for key, result in results.items() if isinstance(result, PodmanContainer)}
         self.service_reconciler.trigger()
         if self._containers != previous:
             self.on_labels_read()
         if any(container.is_pod for container in self._containers.values()):
             self.reconciler.trigger_at(trio.current_time() + POD_INTERVAL_S)
         for container_id, result in sorted(results.items()):
-            if isinstance(result, str):
-                raise EnvironmentFailure(f"container {short_id(container_id)}: {result}")
+            if isinstance(result, UnusableLabels):
+                raise EnvironmentFailure(f"container {short_id(container_id)}: {result.reason}")
 
     async def _find_unread_and_changed(
         self, attachments: Collection[ContainerAttachment]
-    ) -> dict[str, PodmanContainer | str]:
+    ) -> dict[str, PodmanContainer | UnusableLabels]:
         unread = {
             attachment.container
             for attachment in attachments
@@ -181,7 +192,7 @@ class PodmanLabelController:
         if not unread and not pods:
             return {}
 
-        def find() -> dict[str, PodmanContainer | str]:
+        def find() -> dict[str, PodmanContainer | UnusableLabels]:
             return self._finder.find_changed_pods(pods) | (self._finder.find(unread) if unread else {})
 
         return await trio.to_thread.run_sync(find, limiter=self._finder_limiter)
@@ -215,18 +226,23 @@ class PodmanLabelController:
 
 
 def choose_labels(
-    attachment: ContainerAttachment, previous: PodmanContainer | None, result: PodmanContainer | str
+    attachment: ContainerAttachment, previous: PodmanContainer | None, result: PodmanContainer | UnusableLabels
 ) -> Labels:
     """Return the labels of an attachment after a read. `previous` is the last successful read, if any.
 
     A CNI configuration can add labels, which take precedence. Earlier releases stored no labels from Podman.
     """
     is_from_netavark = (attachment.network or "").startswith(PODMAN_PREFIX)
-    if isinstance(result, str):
+    if isinstance(result, UnusableLabels):
         has_podman_labels = previous is None and is_from_netavark and attachment.all_labels
-        return attachment.all_labels if has_podman_labels else {**attachment.all_labels, **UNKNOWN}
-    intended = find_misspelt_policy_labels(result.labels).values()
-    closed_at_start = {label: "" for label in intended if attachment.labels.get(label) == ""}
+        closed = dict.fromkeys(result.policy_labels, "")
+        return attachment.all_labels if has_podman_labels else {**closed, **attachment.all_labels, **UNKNOWN}
+    closed_at_start = {
+        label: ""
+        for key, label in find_misspelt_policy_labels(result.labels).items()
+        # A new key comes from a container that has joined the pod, which is that container's start.
+        if attachment.labels.get(label) == "" or (previous is not None and key not in previous.labels)
+    }
     labels = labels_for_policy_selectors({**result.labels, **closed_at_start})
     if is_from_netavark:
         return labels

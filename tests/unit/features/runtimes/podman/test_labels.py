@@ -1,6 +1,7 @@
 """The labels of Podman's containers come from Podman's database, and fail closed while they are unknown."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -14,7 +15,13 @@ from weave.api.services import parse_service_label
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.podman.database import PodmanContainer, read_containers
 from weave.features.runtimes.podman.identity import is_podman_cni_container
-from weave.features.runtimes.podman.labels import NOT_FOUND, UNKNOWN, ContainerFinder, PodmanLabelController
+from weave.features.runtimes.podman.labels import (
+    NOT_FOUND,
+    UNKNOWN,
+    ContainerFinder,
+    PodmanLabelController,
+    UnusableLabels,
+)
 from weave.model.labels import MAX_LABELS, Labels
 
 ID = "c0ffee00" * 8
@@ -54,7 +61,7 @@ def test_the_database_is_found_through_a_process(argv: tuple[str, ...], database
 def test_the_processes_of_other_users_and_of_containers_are_ignored(tmp_path: Path) -> None:
     store_config(add_process(tmp_path, 7, "podman", uid=1000) / DEFAULT_DATABASE, ID, labels=APP)
     store_config(add_process(tmp_path, 8, "podman", pid_namespace="pid:[2]") / DEFAULT_DATABASE, ID, labels=APP)
-    assert ContainerFinder(tmp_path).find([ID]) == {ID: NOT_FOUND}
+    assert ContainerFinder(tmp_path).find([ID]) == {ID: UnusableLabels(NOT_FOUND)}
 
 
 @pytest.mark.parametrize(
@@ -121,6 +128,24 @@ async def test_a_pod_has_the_labels_of_the_containers_in_its_network_namespace(t
         await controller.reconciler.reconcile_now()
         assert labels_of(host) == {"tier": "pod", "app": "old", "b": "1"}
         assert read_containers(database, [ID])[ID].pod_labels == {"tier": "pod"}
+
+
+@pytest.mark.parametrize(
+    "labels", [{"weave.alow": "web"}, {"weave.allow": "web", **{f"l{n}": "" for n in range(MAX_LABELS)}}]
+)
+async def test_a_pod_is_closed_by_a_new_member_whose_label_cannot_be_enforced(labels: Labels, tmp_path: Path) -> None:
+    database = add_process(tmp_path, 7, "conmon") / DEFAULT_DATABASE
+    store_config(database, "p", table="PodConfig", labels={})
+    store_config(database, ID, pod="p", pause=True)
+    async with fake_host() as host:
+        controller = PodmanLabelController(host.containers, AsyncMock(), tmp_path)
+        await attach(host, tmp_path, await controller.read_labels(ID))
+        for member, member_labels in (("db", labels), ("later", {"padding": "x" * 5000})):
+            store_config(database, member, pod="p", netNsCtr=ID, labels=member_labels)
+            with suppress(EnvironmentFailure):  # the labels exceed the limit
+                await controller.reconciler.reconcile_now()
+            assert labels_of(host)["weave.allow"] == ""
+            assert "weave.egress" not in labels_of(host)
 
 
 async def test_each_start_of_a_container_defines_its_service_once(tmp_path: Path) -> None:
