@@ -23,6 +23,7 @@ READ_TIMEOUT_S = 120.0
 _DOCKER_POOLS = (ip_network("172.16.0.0/12"), ip_network("192.168.0.0/16"))
 _BRIDGE_PREFIX_LENGTH = 20
 """A longer prefix in 192.168.0.0/16 is a LAN."""
+_NO_BROADCAST = "will get no broadcast or all-hosts multicast; give the clients that use those a DNS name"
 _INSPECT = """
 command -v {runtime} >/dev/null || {{ echo []; exit; }}
 ids=$(timeout 60 {runtime} ps -aq)
@@ -43,6 +44,7 @@ def list_upgrade_effects(run: RunScript) -> Iterator[str]:
             labels_by_name[row.get("Name", row["Id"]).removeprefix("/")] = row["Config"].get("Labels") or {}
     for name, labels in sorted(labels_by_name.items()):
         yield from _describe_policy_labels(name, labels)
+    yield from _describe_policies(_read_json(run, "weave policy ls --json"))
     sites = {
         name: labels for name, labels in labels_by_name.items() if SITE_LABEL in labels or is_traefik_enabled(labels)
     }
@@ -66,7 +68,15 @@ def _describe_policy_labels(name: str, labels: Mapping[str, str]) -> Iterator[st
     for key, intended in find_misspelt_policy_labels(labels).items():
         yield f"{name} will be closed from its next start; correct its label {key!r} to {intended}"
     if ALLOW_LABEL in labels:
-        yield f"{name} will get no broadcast or all-hosts multicast; if its clients use those, give them its name"
+        yield f"{name} {_NO_BROADCAST}"
+
+
+def _describe_policies(policies: list[Mapping[str, str]] | None) -> Iterator[str]:
+    if policies is None:
+        yield "cannot list the policies; check them against docs/upgrade.md"
+    for policy in policies or ():
+        if policy["source"] != "label" and policy["kind"].endswith("Policy"):
+            yield f"if the policy {policy['name']} restricts ingress, its containers {_NO_BROADCAST}"
 
 
 def _describe_traefik_labels(name: str, labels: Mapping[str, str]) -> Iterator[str]:

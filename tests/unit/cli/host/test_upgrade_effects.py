@@ -10,11 +10,12 @@ SITE = {"traefik.enable": "true", "traefik.http.routers.photos.rule": "Host(`pho
 RANGES = "traefik.http.middlewares.lan.ipallowlist.sourcerange"
 
 
-def list_effects(labels: dict[str, str], proxy_type: str = "traefik") -> list[str]:
+def list_effects(labels: dict[str, str], proxy_type: str = "traefik", policies: tuple = ()) -> list[str]:
     finding = {"Sites": ["photos.test"], "Finding": {"Code": "site-middlewares-ignored"}}
     outputs = {
         "docker ps": [{"Id": "1", "Name": "/web", "Config": {"Labels": labels}}],
         "podman ps": [],
+        "weave policy": policies,
         "weave sites": {"Proxies": [{"Type": proxy_type}], "Findings": [finding]},
     }
     return list(list_upgrade_effects(lambda script: next(json.dumps(outputs[key]) for key in outputs if key in script)))
@@ -37,6 +38,13 @@ def test_an_affected_container_is_listed(labels: dict[str, str], expected: str) 
 def test_a_site_with_a_login_is_listed_only_behind_caddy() -> None:
     assert list_effects(SITE | {RANGES: "192.168.1.0/24", "weave.role": "web"}) == []
     assert "Caddy will omit photos.test" in list_effects({"weave.site": "photos.test"}, "caddy")[0]
+
+
+def test_a_policy_is_listed_unless_a_label_defines_it() -> None:
+    rows = [("shop/db", "NetworkPolicy", "file"), ("shop/label:db", "NetworkPolicy", "label"), ("a", "Namespace", "")]
+    policies = tuple({"name": name, "kind": kind, "source": source} for name, kind, source in rows)
+    [effect] = list_effects({}, policies=policies)
+    assert "the policy shop/db restricts ingress, its containers will get no broadcast" in effect
 
 
 def test_a_runtime_that_does_not_answer_is_named() -> None:
