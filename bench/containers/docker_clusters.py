@@ -222,7 +222,7 @@ class WeaveCluster(Cluster):
         """Run `weave check`, which makes the routers import the diagnosis. Its findings do not matter here."""
         process = subprocess.run(
             kernel.inside(self.hosts[number].netns, self._python, "-P", "-m", "weave", "check"),
-            env=self._host_environment(number),
+            env=self.host_environment(number),
             capture_output=True,
             text=True,
             check=False,
@@ -233,7 +233,7 @@ class WeaveCluster(Cluster):
 
     def link_modes(self, number: int) -> list[str]:
         """Return the modes of a host's links."""
-        report = Client(self._path(number, "run/weave.sock")).report()
+        report = self.client(number).report()
         return sorted({str(link["Mode"]) for link in probes.report_table_rows(report, "Links")})
 
     def close(self) -> None:
@@ -244,7 +244,12 @@ class WeaveCluster(Cluster):
             for number in list(self._routers):
                 self.kill_daemon(number)
 
-    def _host_environment(self, number: int) -> dict[str, str]:
+    def client(self, number: int) -> Client:
+        """Return a client of a host's router."""
+        return Client(self._path(number, "run/weave.sock"))
+
+    def host_environment(self, number: int) -> dict[str, str]:
+        """Return the environment of a host's router and commands."""
         return {
             **{name: value for name, value in os.environ.items() if not name.startswith("WEAVE_")},
             **({"WEAVE_PASSWORD": PASSWORD} if self.is_encrypted else {}),
@@ -274,11 +279,11 @@ class WeaveCluster(Cluster):
         with self._path(number, "router.log").open("ab") as log:
             command = self._router_command(number)
             self._routers[number] = subprocess.Popen(
-                command, env=self._host_environment(number), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                command, env=self.host_environment(number), stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     def _wait_until_ready(self, number: int) -> None:
-        client = Client(self._path(number, "run/weave.sock"))
+        client = self.client(number)
         deadline = time.monotonic() + READY_DEADLINE_S
         while time.monotonic() < deadline and self._routers[number].poll() is None:
             with suppress(WeaveError):  # the router does not listen yet

@@ -138,8 +138,8 @@ def _measure_with_policy(rounds: int) -> Result:
     with temporary_lab("benchgrow") as lab:
         hosts = lab.up(2)
         kernel.add_namespace(namespace(lab.name, "h1", PROBE))
-        apply_policies(lab, "h1", [POLICY])
-        wait_until_enforced(lab, hosts)
+        apply_policies(lab.client("h1"), [POLICY])
+        wait_until_enforced(lab.client("h1"), len(hosts))
         pids = {name: _find_pid(namespace(lab.name, host), module) for name, (host, module) in PROCESSES.items()}
         count = 0
         for size in POLICY_SIZES:

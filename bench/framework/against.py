@@ -7,6 +7,7 @@ the other commit's programs, so that commit does not need to have the bench.
 
 import argparse
 import sys
+import sysconfig
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
@@ -34,7 +35,7 @@ def main(name: str, argv: Sequence[str]) -> int:
     if args.runs < 1:
         parser.error("--runs must be at least 1")
     try:
-        checkout = _check_out(args.against)
+        checkout = _set_up(args.against)
         sides = {
             "current": partial(run_once, name, options),
             "baseline": partial(_run_baseline, name, options, checkout),
@@ -101,13 +102,32 @@ def _quantities(current: Sequence[float], baseline: Sequence[float], unit: str) 
     )
 
 
+def install_beside(commit: str) -> Path:
+    """Install a commit's weave on this Python, with this checkout's libraries; return the interpreter that runs it."""
+    checkout = _check_out(commit)
+    venv = checkout / "build" / f"venv-{sys.implementation.cache_tag}"
+    python = venv / "bin" / "python"
+    if not python.with_name("weave").exists():
+        command_output(sys.executable, "-m", "venv", "--without-pip", venv)
+        site_packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(venv)}))
+        (site_packages / "libraries.pth").write_text(sysconfig.get_path("purelib"), encoding="utf-8")
+        command_output(python, "-m", "pip", "install", "--no-deps", "--no-build-isolation", "--editable", checkout)
+    return python
+
+
+def _set_up(commit: str) -> Path:
+    """Install a commit with its own dependencies, and return its checkout."""
+    checkout = _check_out(commit)
+    print(f"setting up {commit} in {checkout}", file=sys.stderr, flush=True)
+    command_output(checkout / "scripts/setup.sh", "bench")
+    return checkout
+
+
 def _check_out(commit: str) -> Path:
-    """Unpack a commit below `build/`, and install its dependencies there. A second call reuses the directory."""
+    """Unpack a commit below `build/`. A second call reuses the directory."""
     revision = command_output("git", "rev-parse", "--verify", "--end-of-options", f"{commit}^{{commit}}").strip()
     checkout = CHECKOUTS / revision
     if not (checkout / ".git").exists():
         command_output("git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, checkout)
     command_output("git", "-C", checkout, "checkout", "--quiet", "--force", "--detach", revision)
-    print(f"setting up {commit} in {checkout}", file=sys.stderr, flush=True)
-    command_output(checkout / "scripts/setup.sh", "bench")
     return checkout

@@ -11,10 +11,11 @@ from typing import Any, cast
 
 from bench.framework.harness import CannotMeasure, need_root, run
 from bench.framework.report import AT_MOST, Result, Row, Verdict
+from weave.api.client import Client
 from weave.api.policy_change import PolicyChange, encode_policy_change
 from weave.api.policy_set import EnforcementReport, EnforcementState
 from weave.lab import probes
-from weave.lab.lab import Lab, temporary_lab
+from weave.lab.lab import temporary_lab
 
 NAME = "policy-set"
 MEASURED = "a change of the policy set, until it is in force on 30 hosts"
@@ -46,15 +47,15 @@ def measure(args: argparse.Namespace) -> Result:
         hosts = lab.up(args.hosts, options=["--trusted-subnets", "198.51.100.0/24"])
         for host in hosts:
             lab.run(host, f"db{host}", arguments=["--label", "app=app0"])
-        apply_policies(lab, hosts[0], [_policy(number, 80) for number in range(args.policies)])
-        wait_until_enforced(lab, hosts)
+        apply_policies(lab.client(hosts[0]), [_policy(number, 80) for number in range(args.policies)])
+        wait_until_enforced(lab.client(hosts[0]), len(hosts))
         seconds = []
         for number in range(args.changes):
             time.sleep(PAUSE_S)
-            host = hosts[number * 7 % len(hosts)]
+            client = lab.client(hosts[number * 7 % len(hosts)])
             started = time.monotonic()
-            apply_policies(lab, host, [_policy(0, 1000 + number)])
-            if (count := _count_enforcing(lab, host)) != len(hosts):
+            apply_policies(client, [_policy(0, 1000 + number)])
+            if (count := _count_enforcing(client)) != len(hosts):
                 raise CannotMeasure(f"only {count} of {len(hosts)} hosts enforce a change")
             seconds.append(time.monotonic() - started)
     return Result(
@@ -74,21 +75,21 @@ def measure(args: argparse.Namespace) -> Result:
     )
 
 
-def apply_policies(lab: Lab, host: str, policies: Sequence[Mapping[str, Any]]) -> None:
+def apply_policies(client: Client, policies: Sequence[Mapping[str, Any]]) -> None:
     """Write NetworkPolicy objects of the default namespace to the set, and confirm the change."""
     objects = {f"NetworkPolicy default/{policy['metadata']['name']}": json.dumps(policy) for policy in policies}
     request = encode_policy_change(PolicyChange({}, 60, set_objects=objects))
-    response = cast(dict[str, str], lab.client(host).request_json("PUT", "policy", "change", body=request))
-    lab.client(host).request_or_raise("POST", "policy", "change", response["Change"])
+    response = cast(dict[str, str], client.request_json("PUT", "policy", "change", body=request))
+    client.request_or_raise("POST", "policy", "change", response["Change"])
 
 
-def wait_until_enforced(lab: Lab, hosts: Sequence[str]) -> None:
+def wait_until_enforced(client: Client, host_count: int) -> None:
     """Wait until all hosts enforce the set."""
-    probes.wait_for(lambda: _count_enforcing(lab, hosts[0]), len(hosts).__eq__, "not enforced", START_DEADLINE_S)
+    probes.wait_for(lambda: _count_enforcing(client), host_count.__eq__, "not enforced", START_DEADLINE_S)
 
 
-def _count_enforcing(lab: Lab, host: str) -> int:
-    report = cast(EnforcementReport, lab.client(host).request_json("GET", "policy", "enforcement"))
+def _count_enforcing(client: Client) -> int:
+    report = cast(EnforcementReport, client.request_json("GET", "policy", "enforcement"))
     return sum(row["State"] == EnforcementState.ENFORCED for row in report["Hosts"])
 
 

@@ -102,6 +102,11 @@ def cpu_seconds(pid: int) -> float:
     return sum(map(int, _read_stat(pid)[11:15])) / _TICKS
 
 
+def children_cpu_seconds(pid: int) -> float:
+    """Return the CPU time of the children that a living process has reaped."""
+    return sum(map(int, _read_stat(pid)[13:15])) / _TICKS
+
+
 def _read_stat(pid: int) -> list[str]:
     """Return the fields of a process's `stat` file that follow its name."""
     try:

@@ -1,0 +1,1 @@
+"""The time of each command and API that users call, beside the last release."""
