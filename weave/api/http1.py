@@ -30,7 +30,7 @@ class HttpResponse:
 
     status: int
     headers: Mapping[str, str]
-    """The response headers, by lower-case name."""
+    """The response headers, by lower-case name. `set-cookie` has one line for each cookie."""
     body: bytes
 
     @property
@@ -55,6 +55,7 @@ def encode_request(
     authorization: str | None = None,
     content_type: str | None = None,
     body: bytes = b"",
+    extra_headers: Mapping[str, str] | None = None,
 ) -> bytes:
     """Encode an HTTP request with `Connection: close`. A header without a value is omitted."""
     import h11  # imported late: `weave --help` sends no request
@@ -68,6 +69,7 @@ def encode_request(
         "Connection": "close",
         "Content-Type": content_type,
         "Content-Length": str(len(body)) if has_body else None,
+        **(extra_headers or {}),
     }
     head = h11.Request(method=method, target=path, headers=[(name, value) for name, value in headers.items() if value])
     return h11.Connection(h11.CLIENT).send(head) + body
@@ -119,6 +121,8 @@ class ResponseReader:
         while self._head is None and (event := self._next_event()) is not h11.NEED_DATA:
             if isinstance(event, h11.Response):
                 headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
+                if cookies := [value for name, value in event.headers if name == b"set-cookie"]:
+                    headers["set-cookie"] = b"\n".join(cookies).decode("latin-1")
                 self._head = HttpResponse(event.status_code, headers, b"")
         return self._head
 

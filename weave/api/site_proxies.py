@@ -30,6 +30,8 @@ class ProxiedSite:
     """The router has TLS without a certificate resolver, as behind a CDN that accepts any certificate."""
     has_catch_all: bool = False
     """If the proxy rejects the router, a router for many host names may answer in its place."""
+    login_urls: Sequence[str] = ()
+    """The addresses of the router's `forwardAuth` middlewares."""
 
 
 @dataclass(frozen=True, slots=True)

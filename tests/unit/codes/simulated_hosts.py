@@ -40,7 +40,7 @@ from weave.diagnosis import facts
 from weave.diagnosis.facts import BridgePort, ComparedHostSettings, ListeningSocket, ProbeBurstResult, RouteLookup
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
 from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
-from weave.diagnosis.findings.site_responses import HttpResponse
+from weave.diagnosis.findings.site_responses import HttpResponse, Page
 from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
 from weave.diagnosis.kubernetes import api_reader
 from weave.diagnosis.results import HopPacketCounts
@@ -343,12 +343,14 @@ async def _read_packet_counters(_table: object) -> dict[str, int]:
 
 
 async def _send_request(
-    _socket: None, address: IPAddress, port: int, _name: str, *, method: str, **_tls: bool
+    _socket: None, address: IPAddress, port: int, page: Page, *, uses_tls: bool, **_headers: Any
 ) -> HttpResponse:
-    """Return the response of a server. The key `HEAD ADDRESS:PORT` has a response that differs from that to GET."""
+    """Return the response of a server. The response may be a function of the request."""
+    if uses_tls and port == 80:
+        return HttpResponse(error="wrong version number")
     refused = HttpResponse(error="connection refused", is_connected=False)
-    responses = read("http_responses")
-    return responses.get(f"{method} {address}:{port}", responses.get(f"{address}:{port}", refused))
+    response = read("http_responses").get(f"{address}:{port}", refused)
+    return response(page) if callable(response) else response
 
 
 COLLECTORS: Mapping[str, Any] = {

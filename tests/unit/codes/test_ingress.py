@@ -1,6 +1,6 @@
 """The probes of published ports and sites. c1 publishes ports, and is the proxy of c2 (see `simulated_hosts`)."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -32,7 +32,7 @@ from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis.findings.host import EXTERNAL
 from weave.diagnosis.findings.packets import REFUSED
-from weave.diagnosis.findings.site_responses import HttpResponse
+from weave.diagnosis.findings.site_responses import HttpResponse, Page
 from weave.diagnosis.ingress.messages import decode_ingress_probes, encode_ingress_probes
 from weave.diagnosis.judge.ingress import ingress_findings
 from weave.diagnosis.observations import IngressProbe
@@ -50,6 +50,11 @@ DASHBOARD = HttpResponse(302, {"location": "/dashboard/"})
 SILENT = HttpResponse(error="no response", is_timed_out=True)
 DEFAULT_CERTIFICATE = replace(PAGE, certificate_error="it sends its default certificate")
 TO_LOGIN = HttpResponse(302, {"location": f"https://login.example.com/?rd=https://{NAME}/"})
+EXPIRED = replace(PAGE, certificate_error="its certificate expired", is_certificate_expired=True)
+BAD_REQUEST = HttpResponse(400, {"date": "today"})
+TO_ITSELF = HttpResponse(302, {"location": "/"})
+BEHIND_LOGIN = replace(SITE, login_urls=["http://c1:9091/verify"])
+Server = HttpResponse | Callable[[Page], HttpResponse]
 LANDING_PAGE = HttpResponse(200, {"content-length": "612"})
 BESIDE_CATCH_ALL = replace(SITE, has_catch_all=True)
 LOST: dict[str, Any] = {"probe_outcomes": {"tcp": ""}}
@@ -94,9 +99,7 @@ def firewall(rule: str) -> Change:
     return h1(read_ruleset=iptables("FORWARD", f"{rule} -p tcp -m tcp --dport 80 -j DROP"))
 
 
-def proxy(
-    responses: dict[int, HttpResponse], backend: HttpResponse = PAGE, site: ProxiedSite = SITE, **state: bool
-) -> Change:
+def proxy(responses: dict[int, Server], backend: Server = PAGE, site: ProxiedSite = SITE, **state: bool) -> Change:
     local = LocalProxy("c1", "c1", "e/t", [ip_address(H1.container_ip)], [site], **state)
     servers = {f"{H1.underlay_ip}:{port}": response for port, response in responses.items()}
     return h1(
@@ -106,9 +109,27 @@ def proxy(
     )
 
 
-def fail_head(site: Change, *addresses: str) -> Change:
-    failures = {f"HEAD {address}:80": HttpResponse(500) for address in addresses}
-    return h1(**{**site.readings, "http_responses": {**site.readings["http_responses"], **failures}})
+def served(application: Server) -> Change:
+    """Return a proxy that relays the responses of its backend."""
+    return proxy({80: application}, application)
+
+
+def behind_login(visitor: HttpResponse, login: HttpResponse) -> Change:
+    readings = proxy({80: visitor}, site=BEHIND_LOGIN).readings
+    return h1(**{**readings, "http_responses": {**readings["http_responses"], f"{H1.container_ip}:9091": login}})
+
+
+def redirect_to_login(login: HttpResponse) -> Server:
+    return lambda page: HttpResponse(302, {"location": "login?token=secret"}) if page.target == "/" else login
+
+
+def require_cookies(page: Page) -> HttpResponse:
+    redirect = HttpResponse(302, {"location": "/", "set-cookie": "a=1; Path=/\nb=2"})
+    return PAGE if page.cookies == {"a": "1", "b": "2"} else redirect
+
+
+def accept_only_localhost(page: Page) -> HttpResponse:
+    return PAGE if page.host_name == "localhost" else BAD_REQUEST
 
 
 def check(*changes: Change) -> CheckReport:
@@ -186,6 +207,44 @@ def check(*changes: Change) -> CheckReport:
         case("site-application-error", BROKEN, "", proxy({80: HttpResponse(503)}, HttpResponse(503))),
         case("site-application-error", BROKEN, "", proxy({80: HttpResponse(500)}, HttpResponse(500))),
         case("site-application-error", WARNING, "", proxy({80: TO_LOGIN}, HttpResponse(500))),
+        case(
+            "site-application-error",
+            BROKEN,
+            f"{NAME}/login with the status 500",
+            served(redirect_to_login(HttpResponse(500))),
+        ),
+        case(
+            "site-application-error", BROKEN, "/login with the status 404", served(redirect_to_login(HttpResponse(404)))
+        ),
+        case(
+            "site-application-error", BROKEN, "", proxy({80: HttpResponse(401)}, redirect_to_login(HttpResponse(503)))
+        ),
+        case("site-application-error", BROKEN, "a redirect loop", served(TO_ITSELF)),
+        case("site-application-error", BROKEN, "the status 400", served(accept_only_localhost)),
+        case("site-gateway-error", BROKEN, "a redirect loop", proxy({80: TO_HTTPS, 443: TO_HTTPS})),
+        case("site-certificate-missing", BROKEN, "expired", proxy({80: PAGE, 443: EXPIRED})),
+        case(
+            "site-certificate-missing",
+            BROKEN,
+            "expired",
+            proxy({443: EXPIRED}, site=replace(SITE, may_use_default_certificate=True)),
+        ),
+        case(
+            "site-certificate-expiring",
+            WARNING,
+            "2027-01-09",
+            proxy({443: replace(PAGE, certificate_expires_on="2027-01-09")}),
+        ),
+        case(
+            "site-backend-unresponsive", BROKEN, "the login server c1 on h1: no response", behind_login(SILENT, SILENT)
+        ),
+        case(
+            "site-application-error",
+            BROKEN,
+            "the login server c1 on h1",
+            behind_login(HttpResponse(500), HttpResponse(500)),
+        ),
+        case("site-gateway-error", BROKEN, "first asks the login server c1", behind_login(HttpResponse(500), PAGE)),
     ],
 )
 def test_a_failed_probe_names_its_hop(code: str, verdict: Severity, changes: Sequence[Any]) -> None:
@@ -209,8 +268,12 @@ def test_a_failed_probe_affects_the_backends_unless_the_proxy_fails(changes: Seq
     [
         *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),
         [proxy({80: NOT_FOUND}, NOT_FOUND)],
-        [fail_head(proxy({80: PAGE}), H1.underlay_ip, H2.container_ip)],
-        [fail_head(proxy({80: TO_LOGIN}), H2.container_ip)],
+        [proxy({80: redirect_to_login(PAGE)})],
+        [proxy({80: require_cookies})],
+        [proxy({80: TO_LOGIN}, TO_ITSELF)],
+        [proxy({80: BAD_REQUEST}, BAD_REQUEST)],
+        [proxy({80: HttpResponse(302, {"location": "http://[invalid"})})],
+        [proxy({80: PAGE, 443: replace(NOT_FOUND, is_certificate_expired=True)})],
         [proxy({80: LANDING_PAGE}, LANDING_PAGE, BESIDE_CATCH_ALL)],
         [proxy({80: HttpResponse(404)}, NOT_FOUND, BESIDE_CATCH_ALL)],
         [proxy({80: HttpResponse(401)}, site=BESIDE_CATCH_ALL)],

@@ -70,7 +70,14 @@ SITE_CERTIFICATE_MISSING = Failure(
     "site-certificate-missing",
     "sites",
     "the proxy {proxy} has no valid certificate for {url}: {error}",
-    remedy="search the proxy's log for ACME errors, or give the proxy a certificate for this name",
+    remedy="search the proxy's log for ACME errors, or give the proxy a valid certificate for this name",
+    basis=Basis.MEASURED,
+)
+SITE_CERTIFICATE_EXPIRING = Risk(
+    "site-certificate-expiring",
+    "sites",
+    "the certificate of the proxy {proxy} for {url} expires on {date}",
+    remedy="search the proxy's log for ACME errors, or renew the certificate and reload the proxy",
     basis=Basis.MEASURED,
 )
 SITE_HTTPS_CLOSED = Failure(
@@ -97,7 +104,7 @@ SITE_BACKEND_UNRESPONSIVE = Failure(
 SITE_APPLICATION_ERROR = Failure(
     "site-application-error",
     "sites",
-    "the application in {backend} answers the requests for {name} with the status {status}",
+    "the application in {backend} answers the requests for {name} with {response}",
     remedy="read the log of that container",
     basis=Basis.MEASURED,
 )

@@ -45,10 +45,12 @@ from weave.wire import Plain
 
 LAST_START_S = 6.0
 """The time after which a host starts no further probe."""
-DEADLINE_S = 18.0
-"""The time for all probes of a host. A request that times out is repeated at the backend, and at the proxy."""
+DEADLINE_S = 21.0
+"""The time for all probes of a host. A request that times out is repeated at the servers behind the proxy."""
 RUNTIME_TIMEOUT_S = 4.0
-MAX_CONCURRENT = 16
+MAX_CONCURRENT_PORTS = 16
+MAX_CONCURRENT_SITES = 64
+"""One hung login server makes all sites wait for their timeouts."""
 MAX_STARTUP_QUERIES = 4
 ALL_TARGETS = "the published ports and proxies"
 LOOPBACK = ip_address("127.0.0.1")
@@ -147,10 +149,10 @@ class IngressChecker:
         for proxy in () if scope.port else proxies:
             jobs += self._plan_requests(status, scope, proxy, ports, containers)
         jobs += self._plan_port_probes(status, scope, ports, proxies)
-        slots = trio.Semaphore(MAX_CONCURRENT)
+        port_slots, site_slots = trio.Semaphore(MAX_CONCURRENT_PORTS), trio.Semaphore(MAX_CONCURRENT_SITES)
 
         async def run(job: Job) -> IngressProbe:
-            async with slots:
+            async with site_slots if job.proxy_id else port_slots:
                 if trio.current_time() > started_at + LAST_START_S:
                     return IngressProbe(status.nickname, job.target, untested_reason=messages.LIMIT_REACHED)
                 probe = await _run_until(job, status.nickname, started_at + DEADLINE_S)

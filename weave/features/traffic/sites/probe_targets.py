@@ -70,7 +70,18 @@ def _list_sites(
                 has_entry_points=bool(options.get("entrypoints")),
                 may_use_default_certificate=lacks_resolver,
                 has_catch_all=any(may_match_host_name(rule, name) for rule in other_rules),
+                login_urls=_list_login_urls(table, router),
             )
+
+
+def _list_login_urls(table: SiteTable, router: Definition) -> list[str]:
+    """Return the addresses of a router's `forwardAuth` middlewares, including those in chains."""
+    names, urls = router.proxy_object.references(), []
+    for name in names:  # the list grows
+        if (used := table.definitions.get(name)) is not None:
+            names += [other for other in used.proxy_object.references() if other not in names]
+            urls.append(str(used.proxy_object.options.get("forwardauth", {}).get("address", "")))
+    return [*filter(None, urls)]
 
 
 def _is_root_routed(rule: str, host_name: str) -> bool:
