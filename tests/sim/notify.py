@@ -17,6 +17,7 @@ from tests.sim.node import Node
 from tests.sim.scribe import Scribe
 from tests.sim.world import World
 from tests.unit.features.notify.observations import crash, endpoint, observe
+from weave.api.findings import Finding
 from weave.api.notify import ReceiverFormat
 from weave.api.presence import HostState
 from weave.controllers.component import ComponentRegistry, start_component_tasks
@@ -67,6 +68,7 @@ class Host(Node):
         self.features[channels.NOTIFY] = {}
         self.site = site
         self.has_uplink, self.has_crashed_database, self.is_drained, self.has_broken_check = True, False, False, False
+        self.faults: list[Finding] = []
         self.checked_at: list[float] = []
         self.registry = ComponentRegistry()
         self.controller: NotifyController | None = None
@@ -144,7 +146,8 @@ class Host(Node):
         return observe(
             {peer: name for peer, name in self.core.nicknames().items() if peer not in self.core.removed_peers()},
             presence,
-            [crash(host.ip) for host in reachable if host.has_crashed_database],
+            [crash(host.ip) for host in reachable if host.has_crashed_database]
+            + [fault for host in reachable for fault in host.faults],
             Endpoints=[endpoint(host.name, host.ip) for host in reachable if not host.has_crashed_database],
         )
 

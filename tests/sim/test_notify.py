@@ -9,6 +9,7 @@ from trio.testing import MockClock
 
 from tests.sim.notify import Host, Request, Site
 from tests.sim.world import InvariantBroken
+from weave.api import codes
 from weave.api.notify import ReceiverFormat
 from weave.features.notify import sender
 from weave.features.notify.messages import RATE_LIMIT_NOTICE
@@ -65,6 +66,21 @@ async def test_the_next_host_reports_the_death_of_the_sender_and_inherits_its_in
     assert all_clear.lines == [f"ok again after 4 minutes: the host {first.ip}"]
 
 
+@pytest.mark.parametrize("offset_s", [0, 15, 30, 44])
+async def test_a_fault_without_an_event_is_reported_within_two_minutes_beside_an_open_incident(
+    site: Site, autojump_clock: MockClock, offset_s: int
+) -> None:
+    last = site.hosts[-1]
+    last.faults.append(codes.STATE_NOT_STORED.finding(last.ip, message="the disk is full"))
+    assert len(await site.run(MESSAGE_S + offset_s)) == 1
+    last.faults.append(codes.RECONCILE_FAILED.finding(last.ip, message="nft has failed"))
+    [message] = await site.run(MESSAGE_S)
+    assert ["nft has failed" in line for line in message.lines] == [True]
+    last.faults.pop()
+    [all_clear] = await site.run(MESSAGE_S)
+    assert [line.partition(": ")[2] for line in all_clear.lines] == [f"reconcile-failed on {last.ip}"]
+
+
 async def test_restarts_and_a_short_crash_give_no_message(site: Site, autojump_clock: MockClock) -> None:
     for host in site.hosts:
         host.power_off()
@@ -77,16 +93,16 @@ async def test_restarts_and_a_short_crash_give_no_message(site: Site, autojump_c
     assert site.requests == []
 
 
-async def test_the_sender_checks_after_a_change_a_minute_later_and_then_every_five_minutes(
+async def test_the_sender_checks_after_a_change_and_then_every_45_seconds(
     site: Site, autojump_clock: MockClock
 ) -> None:
     await site.add_receiver("monitor", ReceiverFormat.HEARTBEAT)
-    await site.run(150)
+    await site.run(120)
     changed_at = site.world.now
     site.hosts[1].set_database(has_crashed=False)
-    heartbeats = await site.run(700)
+    heartbeats = await site.run(150)
     rounds = [checked_at - changed_at for checked_at in site.hosts[0].checked_at if checked_at > changed_at]
-    assert rounds == pytest.approx([5, 65, 365, 665], abs=1.5)
+    assert rounds == pytest.approx([5, 50, 95, 140], abs=1.5)
     assert [(request.receiver, request.lines) for request in heartbeats] == [("monitor", [])] * 4
 
 
@@ -219,7 +235,7 @@ class RandomFaults:
         faults = {fault for partition in self.list_partitions() for fault in self.list_faults(partition)}
         if unreported := faults - self.reported:
             raise InvariantBroken(f"no message about {unreported}")
-        if repeated := await self.site.run(sender.INTERVAL_S):
+        if repeated := await self.site.run(sender.MAX_BACKOFF_S):
             raise InvariantBroken(f"a message without a change: {repeated}")
 
     @property

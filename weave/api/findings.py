@@ -17,6 +17,7 @@ from weave.model.names import PeerName
 Severity = Literal["broken", "doubt", "note", "ok"]
 UNCLASSIFIED = "unclassified"
 """The code under which the metrics count a finding whose code this version does not know."""
+MAX_SUBJECT_NAME = 255
 THIS_HOST = "this host"
 """The host that a feature gives to a finding about its own host. A finding without a host is about the network."""
 
@@ -79,10 +80,25 @@ class Subject:
     name: str = ""
     """For a workload, PROJECT/SERVICE or the container's name. For a link, the other peer."""
 
+    @classmethod
+    def of_workload(cls, peer: PeerName, name: str) -> Subject:
+        """Return the subject for the containers of a workload on one host."""
+        return cls(Scope.WORKLOAD, peer, name[:MAX_SUBJECT_NAME])
+
+    @classmethod
+    def of_site(cls, host_name: str) -> Subject:
+        """Return the subject for a site, which is a workload of no single host."""
+        return cls.of_workload(PeerName(""), host_name)
+
+    @property
+    def is_site(self) -> bool:
+        """Return whether the subject is a site."""
+        return self.scope is Scope.WORKLOAD and not self.peer
+
     @property
     def peers(self) -> set[PeerName]:
         """Return the hosts whose removal removes the subject."""
-        return {self.peer, PeerName(self.name)} if self.scope is Scope.LINK else {self.peer}
+        return {self.peer, PeerName(self.name)} if self.scope is Scope.LINK else {self.peer} - {""}
 
 
 NETWORK = Subject(Scope.HOST, PeerName(""))
@@ -155,6 +171,11 @@ class Finding:
     def text(self) -> str:
         """Return the cause, followed by the fix."""
         return join_cause_and_fix(self.cause, self.remedy, self.fix_command)
+
+    @property
+    def container_ids(self) -> frozenset[str]:
+        """Return the container of the finding, and the containers that it affects."""
+        return self.affected_ids if self.container is None else self.affected_ids | {self.container.container_id}
 
     @property
     def has_fix(self) -> bool:

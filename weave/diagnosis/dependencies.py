@@ -1,9 +1,13 @@
-"""Check the connections of the containers that fail their requests or restart. A healthy network causes no work."""
+"""Walk the recorded flows from the containers that fail, and test each connection. A healthy network causes no work.
+
+The whole walk comes before the first probe, so that all connections are probed at the same time.
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import NamedTuple
 
 import trio
 
@@ -20,14 +24,16 @@ from weave.diagnosis.findings.dependencies import (
     RECENT_S,
     UsedServer,
     denial_finding,
+    list_proxy_failures,
     list_used_servers,
     moved_server_findings,
 )
 from weave.diagnosis.findings.mesh import unreachable_hosts
+from weave.diagnosis.findings.sites import list_backends_by_site, list_proxy_ips
 from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
 from weave.diagnosis.startup_check import StartupChecker
-from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, find_matching_endpoints
 from weave.diagnosis.trace.path import parse_flow
 from weave.errors import WeaveError
@@ -36,13 +42,16 @@ from weave.system.concurrency import gather
 DEADLINE_S = 27.0
 """The time from the start of a check at which the connections are abandoned, so that the API does not time out."""
 MAX_CLIENTS = 8
+"""The number of containers at each depth of the walk."""
+MAX_DEPTH = 4
+MAX_CONNECTIONS = 48
 MAX_SERVERS = 6
 """The number of server ports per client. The most recently used come first."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Client:
-    """A container with symptoms."""
+    """A container with symptoms, or a server of such a container."""
 
     container: ContainerRef
     display_name: str
@@ -50,6 +59,16 @@ class _Client:
     """The container fails, and does not merely wait for a server."""
     source: str
     """The container as an argument of `weave check FROM TO`; empty if it must not send probes."""
+    proxy_host: str = ""
+    """The host of a proxy in which a site fails."""
+
+
+class _Connection(NamedTuple):
+    """One edge of the walk."""
+
+    client: _Client
+    server: UsedServer
+    may_be_obsolete: bool
 
 
 async def observe_dependencies(
@@ -61,9 +80,8 @@ async def observe_dependencies(
     network: NetworkChecker,
     startup: StartupChecker,
     started_at: float,
-    sends_probes: bool = True,
 ) -> list[DependencyObservations]:
-    """Observe the connections from each container that has symptoms among `findings` to the servers that it uses."""
+    """Observe the connections from each container that has symptoms among `findings` to all servers behind it."""
 
     async def observe_server(client: _Client, server: UsedServer, *, may_be_obsolete: bool) -> DependencyObservations:
         endpoints = _find_reachable_endpoints(status(), server)
@@ -75,23 +93,28 @@ async def observe_dependencies(
             f"{client.display_name} does not reach {_with_host(server.name, host)}",
             server.name,
             may_be_optional=may_be_obsolete or server.is_external,
+            server_ids=frozenset(_list_server_ids(server, endpoints)),
+            proxy_host=client.proxy_host,
         )
         if not endpoints and not server.is_external:
             # A client that only waits has a symptom for the IP of a removed server, but not for a lost host.
             is_missed = not may_be_obsolete if client.has_failed else server.host in unreachable_hosts(status())
+            is_missed = is_missed and not client.proxy_host  # a proxy has also used the backends of removed sites
             gone = [codes.SERVER_GONE.finding(server.host, address=server.address)] if is_missed else []
             return dependency(unprobed(findings=await network.find_absent_containers(server.name) or gone))
         if not client.source:
             return dependency(unprobed(findings=[denial_finding(server)] if server.is_denied else []))
         destination = server.address if server.is_external else server.name
+        current_ips = {str(endpoint.address) for endpoint in endpoints}
         flow = replace(parse_flow(server.port), should_repair_datapath=False)
         return dependency(
             await connections.observe_connection(client.source, destination, flow),
-            findings=moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints}),
+            findings=[] if client.proxy_host else moved_server_findings(server, current_ips),
             is_starting=bool(endpoints) and await startup.is_starting(endpoints[0].address),
         )
 
-    async def try_server(client: _Client, server: UsedServer, *, may_be_obsolete: bool) -> DependencyObservations:
+    async def try_server(edge: _Connection) -> DependencyObservations:
+        client, server, may_be_obsolete = edge
         error: BaseException | str = "the check ran out of time"
         with trio.move_on_at(deadline):
             try:
@@ -103,47 +126,93 @@ async def observe_dependencies(
         connection = ConnectionObservations(client.display_name, server.name, status().nickname, findings=untested)
         return DependencyObservations(client.container.container_id, "", server.name, connection)
 
-    async def observe_client(client: _Client) -> list[DependencyObservations]:
-        servers: list[UsedServer] = []
-        with trio.move_on_at(deadline):
-            servers = await _read_servers(status(), flows, client)
-        # A new container that reaches some servers may have been configured to use no others.
-        has_connected = any(server.own_flows and not server.is_denied for server in servers)
-        return await gather(
-            lambda server: try_server(client, server, may_be_obsolete=has_connected and not server.own_flows),
-            servers[:MAX_SERVERS],
-        )
-
     deadline = started_at + DEADLINE_S
-    clients = _list_clients(status(), findings, sends_probes=sends_probes)
-    return [dependency for observed in await gather(observe_client, clients[:MAX_CLIENTS]) for dependency in observed]
+    clients = [*_list_failing_proxies(status(), findings), *_list_clients(status(), findings)]
+    edges: list[_Connection] = []
+    with trio.move_on_at(deadline):
+        await _walk(status(), flows, clients, edges)
+    return await gather(try_server, edges[:MAX_CONNECTIONS])
 
 
-def _list_clients(status: RouterStatus, findings: Sequence[Finding], *, sends_probes: bool) -> list[_Client]:
+async def _walk(status: RouterStatus, flows: Flows, clients: Sequence[_Client], edges: list[_Connection]) -> None:
+    """Append the connections of some clients and of their servers, breadth first. The walk ends at a proxy."""
+    visited = {endpoint.container_id for endpoint in _list_proxies(status)}
+    for _ in range(MAX_DEPTH):
+        clients = clients[:MAX_CLIENTS]
+        visited.update(client.container.container_id for client in clients)
+        level = [edge for own in await gather(partial(_list_connections, status, flows), clients) for edge in own]
+        edges += level
+        servers = {
+            endpoint.overlay_endpoint.container_id: _as_suspect(status, endpoint.container, endpoint.overlay_endpoint)
+            for client, server, may_be_obsolete in level
+            if client.has_failed and not may_be_obsolete
+            for endpoint in _find_reachable_endpoints(status, server)
+            if endpoint.container is not None and endpoint.overlay_endpoint is not None
+        }
+        clients = [server for container_id, server in servers.items() if container_id not in visited]
+
+
+async def _list_connections(status: RouterStatus, flows: Flows, client: _Client) -> list[_Connection]:
+    servers = await _read_servers(status, flows, client)
+    if client.proxy_host:  # the backends have their own probes
+        backends = {row["ContainerID"] for rows in list_backends_by_site(status).values() for row in rows}
+        servers = [
+            server
+            for server in servers
+            if backends.isdisjoint(_list_server_ids(server, _find_reachable_endpoints(status, server)))
+        ]
+    # A new container that reaches some servers may have been configured to use no others.
+    has_connected = any(server.own_flows and not server.is_denied for server in servers)
+    return [_Connection(client, server, has_connected and not server.own_flows) for server in servers[:MAX_SERVERS]]
+
+
+def _list_proxies(status: RouterStatus) -> list[Endpoint]:
+    proxy_ips = {*map(str, list_proxy_ips(status, ""))}
+    return [*{row.container_id: row for row in status.endpoints if not proxy_ips.isdisjoint(row.ips)}.values()]
+
+
+def _list_failing_proxies(status: RouterStatus, findings: Sequence[Finding]) -> list[_Client]:
+    hosts = {failure.host for failure in list_proxy_failures(findings)}
+    return [
+        replace(_as_suspect(status, ContainerRef(row.container_id, "the proxy"), row), proxy_host=row.nickname)
+        for row in _list_proxies(status)
+        if row.nickname in hosts
+    ]
+
+
+def _list_clients(status: RouterStatus, findings: Sequence[Finding]) -> list[_Client]:
     """Return the containers with symptoms, in the order of `findings`."""
     symptoms: dict[str, list[tuple[ContainerRef, Finding]]] = {}
     for finding in findings:
         is_symptom = finding.has_code(*CLIENT_SYMPTOMS) and Qualifier.STOPPED not in finding.qualifiers
         if is_symptom and finding.container is not None:
             symptoms.setdefault(finding.container.container_id, []).append((finding.container, finding))
-    return [_build_client(status, pairs, sends_probes=sends_probes) for pairs in symptoms.values()]
+    return [_build_client(status, pairs) for pairs in symptoms.values()]
 
 
-def _build_client(
-    status: RouterStatus, symptoms: Sequence[tuple[ContainerRef, Finding]], *, sends_probes: bool
-) -> _Client:
+def _build_client(status: RouterStatus, symptoms: Sequence[tuple[ContainerRef, Finding]]) -> _Client:
     container, first = max(symptoms, key=lambda symptom: bool(symptom[0].workload))
     has_failed = any(finding.has_code(*FAILURES) for _, finding in symptoms)
     is_restarting = any(finding.has_code(codes.CONTAINER_NOT_RUNNING) for _, finding in symptoms)
     endpoint = next((row for row in status.endpoints if row.container_id == container.container_id), None)
     if endpoint is None:
         return _Client(container, _with_host(container.workload or container.name, first.host), has_failed, "")
+    client = _as_suspect(status, container, endpoint)
+    return client if has_failed and not is_restarting else replace(client, has_failed=has_failed, source="")
+
+
+def _as_suspect(status: RouterStatus, container: ContainerRef, endpoint: Endpoint) -> _Client:
+    """Return a running container as a client that fails."""
     container = replace(container, workload=endpoint.workload)
     replicas = {row.container_id for row in status.endpoints if row.workload == endpoint.workload}
     source = endpoint.workload if endpoint.workload and len(replicas) == 1 else endpoint.container_id[:SHORT_CHARACTERS]
-    can_probe = sends_probes and has_failed and not is_restarting
     display_name = _with_host(container.workload or container.name, endpoint.nickname)
-    return _Client(container, display_name, has_failed, source if can_probe else "")
+    return _Client(container, display_name, has_failed=True, source=source)
+
+
+def _list_server_ids(server: UsedServer, endpoints: Sequence[TraceEndpoint]) -> set[str]:
+    running = {endpoint.container.container_id for endpoint in endpoints if endpoint.container is not None}
+    return running or {flow["To"]["ContainerID"] for flow in server.flows} - {""}
 
 
 async def _read_servers(status: RouterStatus, flows: Flows, client: _Client) -> list[UsedServer]:

@@ -1,7 +1,7 @@
 """Check that the containers which use Docker's resolver can resolve external names, for plain `weave check`.
 
 A container keeps the upstream servers with which it has started, also after the host has got others. Only private
-servers that the host does not list are queried, for a name that a resolver answers itself (RFC 6761).
+servers are queried, for a name that a resolver answers itself (RFC 6761).
 """
 
 from functools import partial
@@ -10,7 +10,9 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
+from weave.api.flows import MAX_SINCE_S, FlowQuery
 from weave.api.text.formatting import abbreviate_list
+from weave.diagnosis.address_check import FLOWS_S, Flows
 from weave.diagnosis.facts import DOCKER_DNS
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, are_all_unresponsive
 from weave.diagnosis.gather import kernel, names
@@ -31,9 +33,10 @@ MAX_LISTED = 3
 class DockerResolverChecker:
     """Queries each list of upstream servers once, from the network namespace that Docker uses."""
 
-    def __init__(self, reader: KernelStateReader, policy: NpcClient) -> None:
+    def __init__(self, reader: KernelStateReader, policy: NpcClient, flows: Flows) -> None:
         self._reader = reader
         self._npc_client = policy
+        self._flows = flows
 
     async def check(self, status: RouterStatus) -> list[Finding]:
         """Return the findings of this host."""
@@ -58,12 +61,9 @@ class DockerResolverChecker:
         if not clients:
             return []
         denied_ips = names.read_dns_denied_ips()
-        files = await trio.to_thread.run_sync(names.find_resolver_files, HOST_NETNS, ())
-        host_servers = set(files.resolv_conf.servers if files else ())
         groups: dict[ResolvConf, list[TraceEndpoint]] = {}
         for client, conf in clients:
-            is_own = host_servers.isdisjoint(conf.docker_upstream)
-            if is_own and client.address not in denied_ips and await self._may_query(client, conf):
+            if client.address not in denied_ips and await self._may_query(client, conf):
                 groups.setdefault(conf, []).append(client)
         findings = [*filter(None, await gather(lambda conf: self._probe(host, conf, groups[conf]), [*groups]))]
         if denied := [client for client, _ in clients if client.address in denied_ips]:
@@ -93,13 +93,27 @@ class DockerResolverChecker:
         responses = await gather(query, conf.docker_upstream)
         if not are_all_unresponsive(responses):
             return None
-        return codes.DNS_DOCKER_UPSTREAM_FAILED.finding(
+        container_ids = {client.container.container_id for client in clients if client.container is not None}
+        outage = codes.DNS_DOCKER_UPSTREAM_FAILED.finding(
             host,
             container=_list_names(clients),
             name="external names",
             upstream=", ".join(conf.docker_upstream),
             failure=responses[0].lookup_error,
-        ).qualified(Qualifier.UNCONFIRMED)  # the containers may need no external name
+        ).affecting(*container_ids)
+        if await self._have_used_names(host, container_ids):
+            return outage
+        files = await trio.to_thread.run_sync(names.find_resolver_files, HOST_NETNS, ())
+        if files and not set(files.resolv_conf.servers).isdisjoint(conf.docker_upstream):
+            return None  # the host of an isolated network may list any server
+        return outage.qualified(Qualifier.UNCONFIRMED)
+
+    async def _have_used_names(self, host: str, container_ids: set[str]) -> bool:
+        """Return whether one of some containers has connected to an external name."""
+        with trio.move_on_after(FLOWS_S):
+            flows = await self._flows(FlowQuery(source=host, since_s=MAX_SINCE_S))
+            return any(flow.get("DNSNames") and flow["From"]["ContainerID"] in container_ids for flow in flows)
+        return False
 
 
 def _list_names(clients: list[TraceEndpoint]) -> str:

@@ -268,8 +268,9 @@ class NetworkChecker:
             with trio.move_on_after(FLOWS_S):
                 local.extend(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
 
-        targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
-        display_names = unique_peer_display_names({peer.name: peer.nickname for peer in targets})
+        reachable = [peer for peer in self._mesh.core.peers() if peer.reachable]
+        targets = [peer for peer in reachable if not peer.is_self]
+        display_names = unique_peer_display_names({peer.name: peer.nickname for peer in reachable})
         must_restart: list[str] = []
 
         async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:

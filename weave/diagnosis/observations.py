@@ -5,9 +5,10 @@ judged again on any machine, and the project's tests replay them (`weave.diagnos
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from weave.api.findings import Finding, NameLookup
+from weave.api.subjects import Directory
 from weave.diagnosis.results import PathCheckResult
 from weave.model.addresses import IPAddress
 
@@ -66,7 +67,7 @@ class ConnectionObservations:
 
 @dataclass(frozen=True, slots=True)
 class DependencyObservations:
-    """The connection from a container with symptoms to a server that it has used, or that has denied it."""
+    """The connection from a container to a server that it has used, or that has denied it."""
 
     client_id: str
     summary: str
@@ -80,6 +81,10 @@ class DependencyObservations:
     """The server is new, or in the start period of its health check."""
     may_be_optional: bool = False
     """The server is external, or only the client's predecessors have used it."""
+    server_ids: frozenset[str] = frozenset()
+    """The containers of the server; if none runs, those that the client has used."""
+    proxy_host: str = ""
+    """The client's host, if the client is a proxy in which a site fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +166,7 @@ class NetworkObservations:
     sites: Sequence[SiteObservations] = ()
     ingress: Sequence[IngressProbe] = ()
     dependencies: Sequence[DependencyObservations] = ()
+    directory: Directory = field(default_factory=Directory)
 
 
 Observations = ConnectionObservations | NetworkObservations | SiteObservations

@@ -16,6 +16,7 @@ from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.findings import UNCLASSIFIED, Finding
 from weave.api.report import Report
 from weave.api.samples import Sample, SampleKind
+from weave.api.subjects import Directory, Evaluation, build_directory
 from weave.api.text.completion import reject_secondary_ips
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
@@ -34,12 +35,13 @@ from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
 from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
+from weave.diagnosis.findings.network import unique_peer_display_names
 from weave.diagnosis.findings.sites import backend_findings, list_backends_by_site
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
 from weave.diagnosis.ingress.checker import IngressChecker
 from weave.diagnosis.ingress.ports import handle_connect_request
-from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.judge.verdict import build_evaluation, build_report
 from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.lan_check import LanPathChecker
@@ -54,7 +56,7 @@ from weave.diagnosis.results import trace_to_json
 from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
 from weave.diagnosis.site_probes import observe_proxy_vips, observe_sites
 from weave.diagnosis.startup_check import StartupChecker
-from weave.diagnosis.status import parse_status
+from weave.diagnosis.status import RouterStatus, parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import flow_with_target_port, parse_flow
@@ -142,7 +144,7 @@ class DiagnosisService:
             initiator_probes=(cluster.check_services,),
             addresses=addresses,
             workload_probes=(
-                DockerResolverChecker(reader, policy).check,
+                DockerResolverChecker(reader, policy, flows).check,
                 cluster.check_pod_network,
                 EgressChecker(mesh, calls, reader, prober, self.tracer).check,
             ),
@@ -221,13 +223,9 @@ class DiagnosisService:
         *,
         repair: bool = True,
         record: bool = False,
-        probes_workloads: bool = True,
     ) -> CheckReport:
-        """Check all hosts, or the path between two endpoints. With `record`, include the observations.
-
-        A periodic check of all hosts must clear `probes_workloads`, because applications log and limit connections.
-        """
-        observed = await self._observe(source, destination, port, repair=repair, probes_workloads=probes_workloads)
+        """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
+        observed = await self._observe(source, destination, port, repair=repair)
         report = build_report(observed, record=record)
         # The codes of newer routers must not add labels without a limit.
         known = codes.finding_types_by_code()
@@ -236,11 +234,10 @@ class DiagnosisService:
         )
         return report
 
-    async def check_unattended(self) -> tuple[CheckReport, Sequence[Finding]]:
-        """Check all hosts without probing applications. Also return each host's findings, which the report merges."""
+    async def evaluate_network(self) -> Evaluation:
+        """Check all hosts as `weave check` does, and return each finding with its subject."""
         self._cached_status.invalidate()
-        observed = await self._observe_network_and_sites(probes_workloads=False)
-        return build_report(observed), observed.findings
+        return build_evaluation(await self._observe_network_and_sites())
 
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
         """Request a site through each proxy, and probe the proxies' ports and external IPs."""
@@ -283,11 +280,11 @@ class DiagnosisService:
         ]
 
     async def _observe(
-        self, source: str | None, destination: str | None, port: str | None, *, repair: bool, probes_workloads: bool
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool
     ) -> Observations:
         self._cached_status.invalidate()
         if source is None and destination is None:
-            return await self._observe_network_and_sites(probes_workloads=probes_workloads)
+            return await self._observe_network_and_sites()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         destination, port = split_destination(destination, port)
@@ -302,8 +299,9 @@ class DiagnosisService:
             return observed
         return await self._connection_checker.observe_connection(source, destination, flow)
 
-    async def _observe_network_and_sites(self, *, probes_workloads: bool) -> NetworkObservations:
+    async def _observe_network_and_sites(self) -> NetworkObservations:
         started_at = trio.current_time()
+        directory = _build_directory(self._cached_status())
         sites: list[SiteObservations] = []
         ingress: list[IngressProbe] = []
 
@@ -312,16 +310,15 @@ class DiagnosisService:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(probe_sites)
-            if probes_workloads:
-                nursery.start_soon(self._probe_ingress, ingress)
-            network = await self._network_checker.observe_network(probes_workloads=probes_workloads)
+            nursery.start_soon(self._probe_ingress, ingress)
+            network = await self._network_checker.observe_network(probes_workloads=True)
         symptoms = [
             *(probe.fault for probe in ingress if probe.fault),
             *(finding for site in sites for finding in site.findings),
             *network.findings,
         ]
-        dependencies = await self._observe_dependencies(symptoms, started_at=started_at, sends_probes=probes_workloads)
-        return replace(network, sites=sites, ingress=ingress, dependencies=dependencies)
+        dependencies = await self._observe_dependencies(symptoms, started_at=started_at)
+        return replace(network, sites=sites, ingress=ingress, dependencies=dependencies, directory=directory)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         operation = str(request.get("o"))
@@ -352,3 +349,9 @@ class DiagnosisService:
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
         return await self._npc_client.list_policies_selecting_ip(address)
+
+
+def _build_directory(status: RouterStatus) -> Directory:
+    assert status.raw_report is not None
+    reachable = {peer.name: peer.nickname for peer in status.peers if peer.is_reachable}
+    return build_directory(status.raw_report, unique_peer_display_names(reachable))

@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from weave.api import codes
-from weave.api.check import CheckReport
 from weave.api.control import Invitation
-from weave.api.findings import Finding
 from weave.api.report import MODE_SLEEVE, Report
+from weave.api.subjects import Evaluation
 from weave.controllers.cni.server import CniServer
 from weave.controllers.component import (
     Component,
@@ -112,7 +111,7 @@ class RouterComponents:
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller, ports.controller),
             via.build(core, balancer.controller),
             sites.build(core, balancer.controller, vips.controller),
-            notify.build(core, self.report, self._check_unattended, vips.controller.controller.drained_hosts),
+            notify.build(core, self.report, self._evaluate_network, vips.controller.controller.drained_hosts),
         )
         self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
         self.secondary_interfaces = secondary.controller.interfaces
@@ -187,8 +186,8 @@ class RouterComponents:
         if not (loses_sleeve and any(link.mode == MODE_SLEEVE for link in core.link_manager.links)):
             core.component_registry.prepare_stop(is_restart=is_restart)
 
-    async def _check_unattended(self) -> tuple[CheckReport, Sequence[Finding]]:
-        return await self.diagnosis.check_unattended()
+    async def _evaluate_network(self) -> Evaluation:
+        return await self.diagnosis.evaluate_network()
 
     def _container_runtimes_component(self) -> Component:
         async def run_spooled_requests(task_status: trio.TaskStatus[None]) -> None:

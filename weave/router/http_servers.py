@@ -99,7 +99,7 @@ def page_source(control: RouterControl) -> PageSource:
         report=control.report,
         network_reports=components.core.networks.network_reports,
         flows_report=components.flows.report,
-        check_network=lambda: components.diagnosis.check(None, None, None, probes_workloads=False),
+        check_network=lambda: components.diagnosis.check(None, None, None),
         check_path=lambda source, destination, port: components.diagnosis.check(
             source, destination, port, repair=False
         ),

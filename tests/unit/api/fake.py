@@ -600,7 +600,6 @@ class FakeControl:
         *,
         repair: bool = True,
         record: bool = False,
-        probes_workloads: bool = True,
     ) -> CheckReport:
         state: Literal["ok", "broken"] = "ok" if destination in (None, "c2") else "broken"
         packets: ProbeResultReport = {

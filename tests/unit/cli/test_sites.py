@@ -44,10 +44,10 @@ def test_check_follows_the_proxy_to_the_backend(router: FakeControl, run: Run) -
     assert "did you mean `a.example.com`" in run("check", "b.example.com").output
 
 
-def test_check_warns_of_a_stopped_site(router: FakeControl, run: Run) -> None:
+def test_check_fails_for_a_stopped_site(router: FakeControl, run: Run) -> None:
     router.sites.the_report["Stopped"] = ["a.example.com"]
     result = run("check", "a.example.com")
-    assert (result.exit_code, result.output[0], "are stopped" in result.output) == (0, "?", True)
+    assert (result.exit_code, result.output[:6], "are stopped" in result.output) == (1, "BROKEN", True)
     assert "specify both FROM and TO" in run("check", "b.example.com").output
 
 

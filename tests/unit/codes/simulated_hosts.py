@@ -631,9 +631,9 @@ def _run(operation: str, command: str, changes: Sequence[Change], **options: boo
     return trio.run(_ask_h1, lambda h1: getattr(h1, operation)(*args, **options), changes, clock, clock=clock)
 
 
-def run_check(command: str, *changes: Change, probes_workloads: bool = True) -> CheckReport:
+def run_check(command: str, *changes: Change) -> CheckReport:
     """Run `weave check COMMAND` on h1, and return the report with its recording."""
-    return _run("check", command, changes, record=True, probes_workloads=probes_workloads)
+    return _run("check", command, changes, record=True)
 
 
 def run_trace(command: str, *changes: Change) -> TraceReport:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, c2, everywhere, h1, h2, listener, npc, run_check
-from tests.unit.codes.test_ingress import PAGE, TO_LOGIN, proxy
+from tests.unit.codes.test_ingress import NAME, NOT_FOUND, PAGE, TO_LOGIN, proxy
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.findings import ContainerRef, Finding, Qualifier, Severity
@@ -152,8 +152,64 @@ def test_a_denial_does_not_explain_a_restart_if_connections_work(rows: Sequence[
     assert (first["Code"], first["State"], first.get("Starting")) == ("container-not-running", WARNING, True)
 
 
-@pytest.mark.parametrize(("crashes", "verdict"), [([], WARNING), ([crash(Qualifier.UNUSED)], BROKEN)])
-def test_a_site_without_a_container_is_broken_unless_it_was_stopped(crashes: list[Finding], verdict: Severity) -> None:
+@pytest.mark.parametrize(
+    ("crashes", "first"), [([], "site-down"), ([crash(Qualifier.UNUSED)], "container-not-running")]
+)
+def test_a_site_whose_container_is_stopped_is_broken(crashes: list[Finding], first: str) -> None:
     outage = codes.SITE_DOWN.finding(name="a.example.com", states="blog-web-1 is stopped").qualified(Qualifier.STOPPED)
     findings = [replace(outage, container=ContainerRef("c2", "blog-web-1")), *crashes]
-    assert build_report(NetworkObservations(findings, ["h1"]))["Verdict"]["State"] == verdict
+    row, *_ = build_report(NetworkObservations(findings, ["h1"]))["Findings"]
+    assert (row["Code"], row["State"]) == (first, BROKEN)
+
+
+@pytest.mark.parametrize("site", [FAILING, FAILING_BEHIND_LOGIN])
+def test_a_stopped_third_tier_is_the_first_finding(site: Change) -> None:
+    first, *others = check(site, flows(flow(DB), flow(CACHE, DB)), CACHE_IS_STOPPED)["Findings"]
+    assert (first["State"], first["Cause"].partition(":")[0]) == (
+        BROKEN,
+        "blog/db on h1 does not reach blog/cache on h1",
+    )
+    assert all(row["ExplainedBy"] for row in others)
+
+
+def test_a_server_that_waits_for_its_own_server_is_no_root_cause() -> None:
+    rows = check(FAILING, flows(flow(DB), flow(CACHE, DB)), CACHE_IS_STOPPED, *NOT_LISTENING)["Findings"]
+    assert [(row["Code"], row["ExplainedBy"]) for row in rows[:2]] == [
+        ("container-not-running", ""),
+        ("listener-missing", "container-not-running"),
+    ]
+
+
+def test_a_cycle_of_flows_keeps_a_root_cause() -> None:
+    first, *_ = check(FAILING, flows(flow(DB), flow(WEB, DB)), *NOT_LISTENING)["Findings"]
+    assert (first["Code"], first["ExplainedBy"]) == ("listener-missing", "")
+
+
+def test_a_stopped_server_of_the_proxy_explains_a_failure_in_the_proxy() -> None:
+    backend = {"Container": "c2", "ContainerID": "c2", "NickName": "h2", "State": "up", "Address": H2.container_ip}
+    site = {
+        "Name": NAME,
+        "Project": "blog",
+        "Backends": [{**backend, "Port": "tcp/80", "ProxyAddresses": [H1.container_ip]}],
+    }
+    changes = proxy({80: HttpResponse(500)}), everywhere(report_rows={"Sites": [site]}), CACHE_IS_STOPPED
+    rows = check(*changes, flows(flow(WEB, DB), flow(CACHE, DB)))["Findings"]
+    assert [(row["Code"], row["State"], bool(row["ExplainedBy"])) for row in rows[:2]] == [
+        ("container-not-running", BROKEN, False),
+        ("site-gateway-error", BROKEN, True),
+    ]
+
+
+def test_a_dead_resolver_explains_the_failure_of_its_client() -> None:
+    fields = {"container": "web", "name": "external names", "upstream": "192.168.1.20", "failure": "timed out"}
+    dead = codes.DNS_DOCKER_UPSTREAM_FAILED.finding("h2", **fields).qualified(Qualifier.UNCONFIRMED)
+    first, second = check(FAILING, reported(dead.affecting("c2")))["Findings"]
+    assert (first["Code"], first["State"], second["ExplainedBy"]) == (dead.code, BROKEN, dead.code)
+    assert check(FAILING, reported(dead.affecting("c7")))["Findings"][0]["Code"] == "site-application-error"
+
+
+def test_a_missing_middleware_explains_only_the_site_of_its_container() -> None:
+    missing = codes.SITE_REFERENCE_MISSING.finding("h2", name="router", container="web", reference="middleware sso")
+    for container_id, expected in (("c2", missing.code), ("c7", "site-not-routed")):
+        first, *_ = check(proxy({80: NOT_FOUND}), reported(missing.affecting(container_id)))["Findings"]
+        assert (first["Code"], first["State"]) == (expected, BROKEN)

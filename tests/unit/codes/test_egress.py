@@ -103,10 +103,6 @@ def test_a_container_in_two_networks_is_probed_at_the_interface_of_its_route(cli
     )
 
 
-def test_the_periodic_check_of_the_web_ui_sends_no_probes() -> None:
-    assert run_check("", egress_ip("h1"), NO_PROBES, probes_workloads=False)["Findings"] == []
-
-
 def test_a_fix_for_the_gateway_names_the_gateway_if_another_host_has_sent_the_probes() -> None:
     drop = h1(read_ruleset=iptables("FORWARD", f"-s {H2.container_ip}/32 -j DROP"))
     findings = check(egress_ip("h1", client_ip=H2.container_ip), drop)["Findings"]

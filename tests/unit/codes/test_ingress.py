@@ -314,7 +314,3 @@ def test_a_response_that_is_too_large_keeps_its_faults() -> None:
     response = encode_ingress_probes([*[IngressProbe("h2", "a" * 250)] * 1000, failed])
     first, *_, last = decode_ingress_probes(response, "h2")
     assert (first, bool(last.untested_reason), len(pack(response)) < MAX_BYTES) == (failed, True, True)
-
-
-def test_the_periodic_check_of_the_web_ui_sends_no_request() -> None:
-    assert "site-" not in str(run_check("", proxy({80: NOT_FOUND}), probes_workloads=False)["Findings"])

@@ -217,10 +217,6 @@ def test_a_fix_edits_only_the_chains_of_the_operator(chain: str, fix: str) -> No
     assert ("-j ACCEPT" in text) == fix.startswith("-I")
 
 
-def test_a_periodic_check_probes_no_pod_and_reads_no_service() -> None:
-    assert run_check("", cluster(), *LOST_ON_H2, probes_workloads=False)["Findings"] == []
-
-
 def docker_upstream(servers: str, dead: str = "192.168.1.20") -> tuple[Change, Change]:
     conf = parse_resolv_conf(f"nameserver {DOCKER_DNS}\n# ExtServers: [{servers}]\n")
     silent = everywhere(query_nameserver=nameserver(dead, lookup_error=TIMEOUT))

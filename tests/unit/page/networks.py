@@ -192,7 +192,7 @@ class Network(FakeControl):
         )
         self.flows.reply["Missing"][host] = "is not reachable"
 
-    async def check(self, source, destination, port, *, repair=True, probes_workloads=True):
+    async def check(self, source, destination, port, *, repair=True):
         known = self.the_report
         if source is None:
             found = [

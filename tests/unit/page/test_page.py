@@ -90,8 +90,7 @@ async def test_a_proxy_passes_events_on_at_once(tmp_path):
         def report(self):
             raise EnvironmentFailure("not ready")
 
-        async def check(self, source, destination, port, *, probes_workloads):
-            assert not probes_workloads
+        async def check(self, source, destination, port):
             await trio.sleep_forever()
 
     async with (

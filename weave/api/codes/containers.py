@@ -1,5 +1,6 @@
 """The codes for the interfaces, addresses and sockets of containers."""
 
+from weave.api.codes.symptoms import CONTAINER_OUTAGES
 from weave.api.findings import Basis, Failure, Note, Risk
 
 SPOOFED_MAC = Risk(
@@ -37,6 +38,7 @@ CONTAINER_NOT_RUNNING = Failure(
     "container",
     "the container {container} is stopped or restarting: {status}",
     remedy="start the container; if it keeps exiting, read `docker logs {container}`",
+    explains=CONTAINER_OUTAGES,
 )
 STILL_STARTING = Note(
     "still-starting",
@@ -280,6 +282,7 @@ CONTAINER_START_FAILED = Failure(
     "container",
     "Docker cannot start the container {container} in {networks}: {error}",
     remedy="correct that error and start the container again, or remove the container",
+    explains=CONTAINER_OUTAGES,
 )
 DOCKER_NETWORK_UNUSABLE = Failure(
     "docker-network-unusable",

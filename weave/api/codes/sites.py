@@ -1,5 +1,6 @@
 """The codes for sites. No message has the value of a label, which may be a secret."""
 
+from weave.api.codes.symptoms import ROUTING_OUTAGES
 from weave.api.findings import Basis, Failure, Note, Risk
 
 SITE_LABEL_INVALID = Risk(
@@ -7,12 +8,14 @@ SITE_LABEL_INVALID = Risk(
     "sites",
     "the proxies ignore container {container}: {error}",
     remedy="correct the labels, and create the container again",
+    explains=ROUTING_OUTAGES,
 )
 SITE_NOT_ALLOWED = Risk(
     "site-not-allowed",
     "sites",
     "the {name} of container {container} is ignored, because it {reason}",
     remedy="if you trust the container, run `weave sites allow {workload}`",
+    explains=ROUTING_OUTAGES,
 )
 SITE_NAME_TAKEN = Risk(
     "site-name-taken",
@@ -20,12 +23,14 @@ SITE_NAME_TAKEN = Risk(
     "container {container} does not get {name}, which belongs to the project {owner}",
     remedy="to serve both projects, run `weave sites share {name} {projects}`; to move the name, stop that project's "
     "containers and run `weave sites release {owner}`",
+    explains=ROUTING_OUTAGES,
 )
 SITE_ENTRY_POINT_TAKEN = Risk(
     "site-entry-point-taken",
     "sites",
     "container {container} does not get the entry point {name}, because the project {owner} has it",
     remedy="use another entry point, or stop that project's containers and run `weave sites release {owner}`",
+    explains=ROUTING_OUTAGES,
 )
 SITE_RULE_NARROWED = Risk(
     "site-rule-narrowed",
@@ -57,6 +62,7 @@ SITE_REFERENCE_MISSING = Risk(
     "sites",
     "the {name} of container {container} uses the {reference}, which no container defines",
     remedy="start the container that defines it, or append its provider, as in NAME@file",
+    explains=ROUTING_OUTAGES,
 )
 SITE_REFERENCE_OWNER_DOWN = Risk(
     "site-reference-owner-down",
@@ -64,6 +70,7 @@ SITE_REFERENCE_OWNER_DOWN = Risk(
     "the {name} of container {container} uses the {reference} of the project {owner}, in which no running container "
     "defines it",
     remedy="start {owner}; to use the definition of the project {other} instead, run `weave sites release {owner}`",
+    explains=ROUTING_OUTAGES,
 )
 SITE_REFERENCE_AMBIGUOUS = Risk(
     "site-reference-ambiguous",
@@ -77,6 +84,7 @@ SITE_TLS_OPTIONS_DIFFER = Risk(
     "the {router} of container {container} is ignored, because another project has other TLS options for {name}, and "
     "Traefik would apply neither",
     remedy="give all routers of {name} the same tls.options, or different entry points",
+    explains=ROUTING_OUTAGES,
 )
 SITE_PATHS_CLOSED = Risk(
     "site-paths-closed",
@@ -129,6 +137,7 @@ SITE_NO_SHARED_NETWORK = Risk(
     "sites",
     "container {container} shares no weave network with a proxy",
     remedy="add the container to the proxy's network",
+    explains=ROUTING_OUTAGES,
 )
 SITE_PROXY_RESTARTING = Failure(
     "site-proxy-restarting",

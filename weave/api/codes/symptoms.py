@@ -35,3 +35,14 @@ ABSENT_HOST_SYMPTOMS = (
     "probes-lost-in-tunnel",
     "probes-lost-uncounted",
 )
+CONTAINER_OUTAGES = (
+    "site-down",
+    "site-backend-down",
+    "site-backend-unresponsive",
+    "site-probe-failed",
+    "site-proxy-restarting",
+    "published-port-dead",
+)
+"""What clients see of a container that does not run."""
+ROUTING_OUTAGES = ("site-down", "site-not-routed")
+"""What clients see of a container whose router the proxy does not get, or rejects."""

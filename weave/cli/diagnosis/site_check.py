@@ -36,7 +36,7 @@ def observe_site(argument: str) -> SiteObservations:
             if unknown_hosts
             else "its containers are stopped, or no longer have its labels"
         )
-        stopped = codes.SITE_DOWN.finding(name=name, states=states).qualified(Qualifier.STOPPED)
+        stopped = codes.SITE_DOWN.finding(name=name, states=states).qualified_if(bool(unknown_hosts), Qualifier.STOPPED)
         warnings = [finding.qualified(Qualifier.UNCONFIRMED) for finding in findings]
         return SiteObservations(
             name, [stopped, *warnings], summary=f"{name}: no container up", unknown_hosts=unknown_hosts

@@ -29,6 +29,8 @@ FAILURES = (
 WAITING = (codes.CONNECTIONS_UNANSWERED, codes.CONNECTS_TO_UNASSIGNED_IP)
 """The findings that `Finding.container` waits for a server, which it need not depend on."""
 CLIENT_SYMPTOMS = (*FAILURES, *WAITING)
+PROXY_FAULTS = (codes.SITE_CONFIG_NOT_LOADED, codes.SITE_PROXY_CLOSED, codes.SITE_PROXY_UNRESPONSIVE)
+"""The findings about a proxy that concern all its sites."""
 RECENT_S = 120
 """The age at which a denial or an attempt to connect has ended. Docker's restart backoff is at most a minute."""
 MAX_LISTED = 3
@@ -68,6 +70,18 @@ class UsedServer:
     def is_denied(self) -> bool:
         """Return whether policy has denied the client's latest connection."""
         return bool(self.own_flows) and self.own_flows[0]["Verdict"] == "denied"
+
+
+def list_proxy_failures(findings: Sequence[Finding]) -> list[Finding]:
+    """Return the failures in a proxy that a login server can cause. A login server may also define its middleware."""
+    missing = (codes.SITE_REFERENCE_MISSING, codes.SITE_REFERENCE_OWNER_DOWN)
+    without_middleware = {id_ for finding in findings if finding.has_code(*missing) for id_ in finding.affected_ids}
+    return [
+        finding
+        for finding in findings
+        if finding.has_code(codes.SITE_GATEWAY_ERROR, codes.SITE_PROXY_UNRESPONSIVE)
+        or (finding.has_code(codes.SITE_NOT_ROUTED) and finding.affected_ids & without_middleware)
+    ]
 
 
 def list_used_servers(status: RouterStatus, client: ContainerRef, flows: Iterable[FlowReport]) -> list[UsedServer]:

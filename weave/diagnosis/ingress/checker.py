@@ -14,6 +14,7 @@ from weave.api.site_proxies import LocalProxy
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, RpcChannel
+from weave.diagnosis.findings.dependencies import PROXY_FAULTS
 from weave.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
 from weave.diagnosis.findings.sites import list_proxy_ips
@@ -54,7 +55,6 @@ MAX_CONCURRENT_SITES = 64
 MAX_STARTUP_QUERIES = 4
 ALL_TARGETS = "the published ports and proxies"
 LOOPBACK = ip_address("127.0.0.1")
-PROXY_FAULTS = (codes.SITE_CONFIG_NOT_LOADED, codes.SITE_PROXY_CLOSED, codes.SITE_PROXY_UNRESPONSIVE)
 
 
 class Job(NamedTuple):

@@ -9,6 +9,7 @@ from dataclasses import replace
 from weave.api import codes
 from weave.api.absence import assumes_absence, defer_fix
 from weave.api.check import LABELS, PACKETS, pluralise
+from weave.api.codes.symptoms import CONTAINER_OUTAGES, ROUTING_OUTAGES
 from weave.api.findings import Basis, Finding, Qualifier
 from weave.api.severity import NOTE, is_broken, severity_of
 from weave.api.text.formatting import abbreviate_list
@@ -36,6 +37,7 @@ _EXPLAINS: Mapping[str, frozenset[Basis]] = {
     FILTER: _REPORTED,
 }
 """The finding categories that are shown only as a root cause, and the link problems that each can explain."""
+_OUTAGE_CATEGORIES = (codes.SITE_DOWN.category, codes.PUBLISHED_PORT_DEAD.category)
 _EXPLAINING = (Qualifier.EXPLAINS_FAILURE, Qualifier.EXPLAINS_WARNING)
 
 
@@ -48,14 +50,20 @@ def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
-    """Merge the findings about whole hosts, and link each symptom to its root cause.
+    """Link the findings about whole hosts to their root causes, and merge them for display."""
+    linked = link_host_findings(findings)
+    return sorted(_merge_identical_findings(_merge_timeouts(linked)), key=_importance)
+
+
+def link_host_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Link each symptom to its root cause, and sort the findings.
 
     A possible cause of packet loss, such as a qdisc, is dropped if no loss was traced to it.
     """
     findings = link_unknown_hosts(_drop_outdated_host_states([*findings]))
-    linked = _link_causes(_drop_link_symptoms(findings), _is_about_same_host)
+    linked = _link_causes(_drop_link_symptoms(findings), _has_same_subject)
     kept = [finding for finding in linked if finding.category not in _EXPLAINS or _explains_symptom(finding)]
-    return sorted(_merge_identical_findings(_merge_timeouts(kept)), key=_importance)
+    return sorted(kept, key=_importance)
 
 
 def _drop_outdated_host_states(findings: Sequence[Finding]) -> list[Finding]:
@@ -105,7 +113,7 @@ def _is_about_absent_host(finding: Finding) -> bool:
     return finding.has_code(*_HIDING_CONTAINERS) or codes.PEER_UNREACHABLE.code in codes.symptoms_of(finding)
 
 
-def _importance(finding: Finding) -> tuple[int, bool, bool, bool, bool]:
+def _importance(finding: Finding) -> tuple[int, ...]:
     """Return the sort key of plain `weave check`. A silent router changes the exit status, unlike other warnings."""
     return (
         _ORDER.index(severity_of(finding)),
@@ -113,7 +121,14 @@ def _importance(finding: Finding) -> tuple[int, bool, bool, bool, bool]:
         not finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.ROUTER_MUST_RESTART),
         not _is_about_absent_host(finding),
         codes.basis_of(finding) is Basis.NOT_TESTED,
+        _is_outage(finding),
+        _is_outage(finding) and finding.container is None,
     )
+
+
+def _is_outage(finding: Finding) -> bool:
+    """Return whether a finding says what clients see. Any other error may be its cause."""
+    return finding.category in _OUTAGE_CATEGORIES or finding.has_code(codes.SERVICE_DOWN, codes.SERVICE_EMPTY)
 
 
 def _merge_timeouts(findings: list[Finding]) -> list[Finding]:
@@ -175,6 +190,13 @@ def _link_causes(findings: Sequence[Finding], is_related: Callable[[Finding, Fin
                 linked[cause_index] = as_cause_of(linked[cause_index], symptom)
                 linked[index] = replace(symptom, explained_by=symptom.explained_by or cause.code)
     return linked
+
+
+def _has_same_subject(cause: Finding, symptom: Finding) -> bool:
+    """Return whether two findings are about one container. The outages of a host's fault are those of that host."""
+    if cause.container_ids and symptom.code in CONTAINER_OUTAGES + ROUTING_OUTAGES:
+        return not cause.container_ids.isdisjoint(symptom.container_ids)
+    return _is_about_same_host(cause, symptom)
 
 
 def _is_about_same_host(cause: Finding, symptom: Finding) -> bool:

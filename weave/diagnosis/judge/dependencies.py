@@ -1,20 +1,40 @@
-"""Make the failed connections of a container the causes of its symptoms. No I/O.
+"""Follow the symptoms of a container along its connections, and make the deepest failure their cause. No I/O.
 
-The outcome decides the severity: a cause is an error if its client fails, unless the client or the server is starting.
+    proxy ──> login server ──> its database
+    backend ──> API ──> database, resolver
+
+The outcome decides the severity: a cause is an error if a client fails, unless the client or the server is starting.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.severity import is_broken
-from weave.diagnosis.findings.dependencies import CLIENT_SYMPTOMS, FAILURES, WAITING
+from weave.api.subjects import Directory
+from weave.diagnosis.findings.dependencies import FAILURES, WAITING, list_proxy_failures
+from weave.diagnosis.judge.causes import as_cause_of
 from weave.diagnosis.observations import DependencyObservations
 from weave.diagnosis.results import CheckResult
 
 SERVER_NOT_READY = (codes.LISTENER_MISSING, codes.SERVER_NOT_ACCEPTING, codes.CONNECTION_REFUSED)
 """The errors of a path that works, to a server that does not."""
+SERVER_ABSENT = (codes.CONTAINER_NOT_RUNNING, codes.CONTAINER_START_FAILED, codes.SERVER_GONE)
+RESOLVER_FAULTS = (codes.DNS_DOCKER_UPSTREAM_FAILED,)
+"""The findings that the containers in `Finding.affected_ids` cannot resolve external names."""
+
+
+class _FailedConnection(NamedTuple):
+    """A connection that fails, with the containers that depend on it."""
+
+    dependency: DependencyObservations
+    error: Finding
+    client_ids: frozenset[str]
+    """The client, its own clients, and so on. A deeper connection has more clients."""
+    is_measured: bool
+    """False if new connections work, so that only the flows show the error."""
 
 
 def attribute_to_server(result: CheckResult) -> CheckResult:
@@ -27,61 +47,152 @@ def attribute_to_server(result: CheckResult) -> CheckResult:
     return replace(result, findings=findings)
 
 
-def report_crashed_sites(findings: Sequence[Finding]) -> list[Finding]:
-    """Make a stopped site an error if its container has crashed, and was not stopped by the operator."""
-    crashed = {_container_id(finding) for finding in findings if finding.has_code(codes.CONTAINER_NOT_RUNNING)} - {""}
+def report_stopped_sites(findings: Sequence[Finding]) -> list[Finding]:
+    """Make a stopped container an error if its site is down. A drained site names no container, and stays a warning."""
     return [
         replace(finding, qualifiers=finding.qualifiers - {Qualifier.STOPPED})
-        if finding.has_code(codes.SITE_DOWN) and _container_id(finding) in crashed
+        if finding.has_code(codes.SITE_DOWN) and finding.container is not None
         else finding
         for finding in findings
     ]
 
 
 def link_dependencies(
-    findings: Sequence[Finding], dependencies: Sequence[tuple[DependencyObservations, CheckResult]]
+    findings: Sequence[Finding], judged: Sequence[tuple[DependencyObservations, CheckResult]], directory: Directory
 ) -> list[Finding]:
-    """Add the first error of each failed connection, and mark the symptoms of its client as explained."""
+    """Add the first error of each failed connection, and mark the symptoms of all its clients as explained."""
+    dependencies = [dependency for dependency, _ in judged]
+    failed, untested = [], []
+    for dependency, result in judged:
+        client_ids = _list_clients([dependency.client_id], dependencies)
+        if (error := _find_error(result)) is not None:
+            failed.append(_FailedConnection(dependency, error, client_ids, is_measured=True))
+        elif dependency.findings:
+            failed.append(_FailedConnection(dependency, dependency.findings[0], client_ids, is_measured=False))
+        else:
+            untested += [finding for finding in result.findings if finding.has_code(codes.ADDRESS_NOT_TESTED)]
+    failed.sort(key=lambda connection: (not connection.is_measured, -len(connection.client_ids)))
     linked, causes = list(findings), []
-    for dependency, result in dependencies:
-        symptoms = [finding for finding in findings if _is_symptom_of(finding, dependency)]
-        error = next(iter([*result.errors, *dependency.findings]), None)
+    for connection in failed:
+        dependency, error = connection.dependency, connection.error
+        symptoms = _list_symptoms(connection, findings, dependencies)
         if not symptoms:
             continue
-        if error is None:
-            linked += [finding for finding in result.findings if finding.has_code(codes.ADDRESS_NOT_TESTED)]
-            continue
         qualifier = _choose_qualifier(error, dependency, symptoms, findings)
-        causes.append(
-            replace(
-                error,
-                cause=f"{dependency.summary}: {error.cause}",
-                evidence=next((symptom.cause for symptom in symptoms if symptom.has_code(*FAILURES)), error.evidence),
-                container=None,
-                qualifiers=frozenset({qualifier}),
-            ).affecting(dependency.client_id)
-        )
+        cause = _describe_cause(connection, symptoms, qualifier, findings, directory)
+        deeper = next((other for other in failed if _is_behind(other, connection)), None)
+        causes.append(cause if deeper is None else _explain(cause, deeper.error, qualifier))
+        explained = _list_symptoms(connection, linked, dependencies)
         linked = [
-            _explain(finding, error, qualifier) if _is_symptom_of(finding, dependency) else finding
+            _explain(finding, error, qualifier) if finding in explained else finding
             for finding in linked
-            if not _is_repeated_by(finding, error, dependency)
+            if not (_is_repeated_by(finding, error) or (finding in explained and finding.has_code(*WAITING)))
         ]
-    return [*causes, *linked]
+    return [*causes, *_link_suspects(linked, dependencies), *untested]
+
+
+def _find_error(result: CheckResult) -> Finding | None:
+    """Return the error of a connection. The kernel of a hung server still completes handshakes, which is a warning."""
+    hung = (row for row in result.findings if row.has_code(codes.SERVER_NOT_ACCEPTING, codes.REQUESTS_UNREAD))
+    return next(iter([*result.errors, *hung]), None)
+
+
+def _list_clients(container_ids: Iterable[str], dependencies: Sequence[DependencyObservations]) -> frozenset[str]:
+    """Return some containers, and all containers that use them directly or indirectly."""
+    clients = [*container_ids]
+    for server in clients:  # the list grows
+        clients += {row.client_id for row in dependencies if server in row.server_ids}.difference(clients)
+    return frozenset(clients)
+
+
+def _list_failures(
+    client_ids: frozenset[str], findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]
+) -> list[Finding]:
+    """Return the findings that some containers fail, which may be proxies."""
+    proxy_hosts = {row.proxy_host for row in dependencies if row.proxy_host and row.client_id in client_ids}
+    in_proxies = [failure for failure in list_proxy_failures(findings) if failure.host in proxy_hosts]
+    return [row for row in findings if row.has_code(*FAILURES) and _container_id(row) in client_ids] + in_proxies
+
+
+def _list_symptoms(
+    connection: _FailedConnection, findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]
+) -> list[Finding]:
+    dependency = connection.dependency
+    waiting = [row for row in findings if row.has_code(*WAITING) and _container_id(row) == dependency.client_id]
+    return [*_list_failures(connection.client_ids - dependency.server_ids, findings, dependencies), *waiting]
+
+
+def _is_behind(deeper: _FailedConnection, connection: _FailedConnection) -> bool:
+    """Return whether the server of a connection may fail because of a deeper connection. A cycle has no deeper end."""
+    return (
+        deeper.is_measured
+        and not deeper.dependency.may_be_optional
+        and connection.error.has_code(*FAILURES)
+        and connection.client_ids < deeper.client_ids
+        and not connection.dependency.server_ids.isdisjoint(deeper.client_ids)
+    )
+
+
+def _describe_cause(
+    connection: _FailedConnection,
+    symptoms: Sequence[Finding],
+    qualifier: Qualifier,
+    findings: Sequence[Finding],
+    directory: Directory,
+) -> Finding:
+    """Return the finding about a failed connection. Its subject is the server, a host, or else the client."""
+    dependency, error = connection.dependency, connection.error
+    failures = [symptom for symptom in symptoms if not symptom.has_code(*WAITING)]
+    if error.has_code(*SERVER_ABSENT, *SERVER_NOT_READY, codes.REQUESTS_UNREAD):
+        server = ContainerRef(min(dependency.server_ids, default=""), dependency.server)
+        subject = directory.subject_of(replace(error, container=error.container or server))
+    elif any(_is_repeated_by(finding, error) for finding in findings):
+        subject = directory.subject_of(error)
+    else:
+        client = next((row.subject for row in symptoms if _container_id(row) == dependency.client_id), None)
+        subject = client or directory.subject_of(error.affecting(dependency.client_id))
+    return replace(
+        error,
+        cause=f"{dependency.summary}: {error.cause}",
+        evidence=failures[0].cause if failures else error.evidence,
+        container=None,
+        qualifiers=frozenset({qualifier}),
+        subject=subject,
+    ).affecting(dependency.client_id, *(id_ for failure in failures for id_ in failure.container_ids))
+
+
+def _link_suspects(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Finding]:
+    """Explain the remaining failures by a server that accepts connections but fails itself, or by a dead resolver."""
+    linked = list(findings)
+    for index, suspect in enumerate(findings):
+        if suspect.has_code(*RESOLVER_FAULTS):
+            client_ids = _list_clients(suspect.affected_ids, dependencies)
+        elif suspect.has_code(*FAILURES) and (server := _container_id(suspect)):
+            client_ids = frozenset(
+                client
+                for client in _list_clients([server], dependencies)
+                if server not in _list_clients([client], dependencies)
+            )
+        else:
+            continue
+        for symptom in _list_failures(client_ids, linked, dependencies):
+            if not symptom.explained_by:
+                linked[index] = as_cause_of(linked[index], symptom)
+                linked[linked.index(symptom)] = replace(symptom, explained_by=suspect.code)
+    return linked
 
 
 def _container_id(finding: Finding) -> str:
     return "" if finding.container is None else finding.container.container_id
 
 
-def _is_symptom_of(finding: Finding, dependency: DependencyObservations) -> bool:
-    return finding.has_code(*CLIENT_SYMPTOMS) and _container_id(finding) == dependency.client_id
-
-
-def _is_repeated_by(finding: Finding, error: Finding, dependency: DependencyObservations) -> bool:
-    """Return whether the finding about a failed connection makes another finding redundant."""
-    if finding.has_code(*WAITING):
-        return _is_symptom_of(finding, dependency)
-    return (finding.code, finding.host, finding.cause) == (error.code, error.host, error.cause)
+def _is_repeated_by(finding: Finding, error: Finding) -> bool:
+    """Return whether the error of a connection is also a finding of its host."""
+    if (finding.code, finding.host, finding.other_host) != (error.code, error.host, error.other_host):
+        return False
+    if error.container is not None and finding.container is not None:
+        return _container_id(finding) == _container_id(error)
+    return finding.cause == error.cause  # the reader would get the same line twice
 
 
 def _explain(symptom: Finding, error: Finding, qualifier: Qualifier) -> Finding:
@@ -93,7 +204,7 @@ def _explain(symptom: Finding, error: Finding, qualifier: Qualifier) -> Finding:
 def _choose_qualifier(
     error: Finding, dependency: DependencyObservations, symptoms: Sequence[Finding], findings: Sequence[Finding]
 ) -> Qualifier:
-    failures = [symptom for symptom in symptoms if symptom.has_code(*FAILURES)]
+    failures = [symptom for symptom in symptoms if not symptom.has_code(*WAITING)]
     if not failures and error.has_code(codes.POLICY_DENIES):
         return Qualifier.HARMLESS  # the policy does what it says, and the client works without that server
     lasting = [failure for failure in failures if Qualifier.STARTING not in failure.qualifiers]

@@ -4,9 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Basis, Finding, Qualifier
+from weave.api.findings import Basis, Finding, Qualifier, Subject
 from weave.api.severity import BROKEN, WARNING, severity_of
 from weave.api.text.formatting import abbreviate_list
+from weave.diagnosis.findings.dependencies import PROXY_FAULTS
 from weave.diagnosis.observations import IngressProbe, SiteObservations
 from weave.diagnosis.results import CheckResult
 
@@ -51,7 +52,7 @@ def _list_further_causes(result: CheckResult) -> list[Finding]:
 def ingress_findings(probes: Sequence[IngressProbe], paths: Mapping[str, Sequence[CheckResult]]) -> list[Finding]:
     """Return the faults, and a note for each reason why something was not tested. `paths` has those of each site."""
     faults = [
-        probe.fault
+        _attribute_to_site(probe.fault, probe)
         for probe in probes
         if probe.fault and not _is_for_other_proxy(probe, probes) and not _has_failed_path(probe, paths)
     ]
@@ -63,6 +64,20 @@ def ingress_findings(probes: Sequence[IngressProbe], paths: Mapping[str, Sequenc
         codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list(sorted(targets), MAX_LISTED))
         for reason, targets in sorted(untested.items())
     ]
+
+
+def list_working_sites(probes: Sequence[IngressProbe]) -> frozenset[str]:
+    """Return the sites that were visited, and for which no visit has failed."""
+    faults = (probe for probe in probes if probe.fault and not _is_for_other_proxy(probe, probes))
+    failed = {probe.target for probe in faults if probe.fault and severity_of(probe.fault) == BROKEN}
+    return frozenset(probe.target for probe in probes if probe.proxy and not probe.untested_reason) - failed
+
+
+def _attribute_to_site(fault: Finding, probe: IngressProbe) -> Finding:
+    """Make the site the subject of a failed visit, unless a server or the whole proxy has failed."""
+    if not probe.proxy or fault.container is not None or fault.has_code(*PROXY_FAULTS):
+        return fault
+    return replace(fault, subject=Subject.of_site(probe.target))
 
 
 def _is_for_other_proxy(probe: IngressProbe, probes: Iterable[IngressProbe]) -> bool:

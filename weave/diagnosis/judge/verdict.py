@@ -6,14 +6,21 @@ from dataclasses import replace
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.findings import Finding, Qualifier
-from weave.api.severity import NOTE, is_broken, severity_of
+from weave.api.severity import NOTE, WARNING, is_broken, severity_of
+from weave.api.subjects import Directory, Evaluation
 from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
-from weave.diagnosis.judge.causes import link_path_causes, link_unknown_hosts, merge_host_findings, sort_by_severity
+from weave.diagnosis.judge.causes import (
+    link_host_findings,
+    link_path_causes,
+    link_unknown_hosts,
+    merge_host_findings,
+    sort_by_severity,
+)
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
-from weave.diagnosis.judge.dependencies import attribute_to_server, link_dependencies, report_crashed_sites
+from weave.diagnosis.judge.dependencies import attribute_to_server, link_dependencies, report_stopped_sites
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.judge.host_names import name_remote_hosts
-from weave.diagnosis.judge.ingress import ingress_findings, site_findings
+from weave.diagnosis.judge.ingress import ingress_findings, list_working_sites, site_findings
 from weave.diagnosis.judge.path_findings import hosts_by_loss
 from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
@@ -37,6 +44,19 @@ def build_report(observations: Observations, *, record: bool = False) -> CheckRe
     findings = name_remote_hosts(result.findings, _find_checking_host(observations))
     report = check_result_to_json(replace(result, findings=findings))
     return {**report, "Observations": observations_to_json(observations)} if record else report
+
+
+def build_evaluation(observed: NetworkObservations) -> Evaluation:
+    """Judge the observations as `build_report` does, but merge no findings. The reader is on none of the hosts."""
+    findings = name_remote_hosts(link_host_findings(_list_network_findings(observed)), local_host="")
+    peers = observed.directory.peers
+    return Evaluation(
+        errors=[finding for finding in findings if is_broken(finding)],
+        warnings=[finding for finding in findings if severity_of(finding) == WARNING],
+        checked_hosts=frozenset(peers[host] for host in observed.checked_hosts if host in peers),
+        working_sites=list_working_sites(observed.ingress),
+        directory=observed.directory,
+    )
 
 
 def _find_checking_host(observations: Observations) -> str:
@@ -65,6 +85,11 @@ def judge(observations: Observations) -> CheckResult:
 
 
 def _judge_network(observed: NetworkObservations) -> CheckResult:
+    findings = merge_host_findings(_list_network_findings(observed))
+    return CheckResult(findings, observed.checked_hosts, observed.summary, observed.unresponsive_hosts)
+
+
+def _list_network_findings(observed: NetworkObservations) -> list[Finding]:
     site_paths = {site.name: _judge_site_paths(site) for site in observed.sites}
     findings = [
         *observed.findings,
@@ -80,10 +105,8 @@ def _judge_network(observed: NetworkObservations) -> CheckResult:
     repeated = [REPEATED_BY[finding.code] for finding in findings if finding.code in REPEATED_BY]
     findings = [finding for finding in findings if not finding.has_code(*repeated)]
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
-    findings = _link_dependencies(report_crashed_sites(findings), observed.dependencies)
-    return CheckResult(
-        merge_host_findings(findings), observed.checked_hosts, observed.summary, observed.unresponsive_hosts
-    )
+    findings = observed.directory.assign_subjects(report_stopped_sites(findings))
+    return _link_dependencies(findings, observed.dependencies, observed.directory)
 
 
 def _judge_site(observed: SiteObservations) -> CheckResult:
@@ -91,7 +114,7 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
     findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
     findings += ingress_findings(observed.ingress, {observed.name: results})
     findings += [finding for address in observed.addresses for finding in address_findings(address)]
-    findings = _link_dependencies(findings, observed.dependencies)
+    findings = _link_dependencies(findings, observed.dependencies, Directory())
     if any(severity_of(finding) != NOTE for finding in findings):  # a site that works needs no other host
         findings = link_unknown_hosts(findings, observed.unknown_hosts)
     distinct = {(finding.host, finding.cause, severity_of(finding)): finding for finding in findings}
@@ -107,8 +130,11 @@ def _judge_site_paths(site: SiteObservations) -> list[CheckResult]:
     return [attribute_to_server(judge(connection)) for connection in site.connections]
 
 
-def _link_dependencies(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Finding]:
-    return link_dependencies(findings, [(dependency, judge(dependency.connection)) for dependency in dependencies])
+def _link_dependencies(
+    findings: Sequence[Finding], dependencies: Sequence[DependencyObservations], directory: Directory
+) -> list[Finding]:
+    judged = [(dependency, judge(dependency.connection)) for dependency in dependencies]
+    return link_dependencies(findings, judged, directory)
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:

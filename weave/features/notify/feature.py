@@ -6,10 +6,9 @@ from dataclasses import replace
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
-from weave.api.check import CheckReport
 from weave.api.errors import RouterNotReady
-from weave.api.findings import Finding
 from weave.api.report import Report
+from weave.api.subjects import Evaluation
 from weave.controllers.component import Component, Stage
 from weave.controllers.lazy import LazyFeature
 from weave.controllers.router_core import RouterCore
@@ -25,10 +24,10 @@ if TYPE_CHECKING:
 def build(
     core: RouterCore,
     report: Callable[[], Report],
-    check: Callable[[], Awaitable[tuple[CheckReport, Sequence[Finding]]]],
+    check: Callable[[], Awaitable[Evaluation]],
     drained_hosts: Callable[[], Collection[str]],
 ) -> Component:
-    """Build the loader of the controller. `check` returns a check's report, and the findings of each host."""
+    """Build the loader of the controller. `check` runs `weave check` on all hosts."""
     backlog: dict[tuple[PeerName, bytes], ChannelChange] = {}
 
     def build_controller() -> NotifyController:
@@ -36,16 +35,12 @@ def build(
         from weave.features.notify.survey import Observations, select_watched_hosts
 
         async def observe() -> Observations:
-            result, host_findings = await check()
+            evaluation = await check()
             nicknames = select_watched_hosts(
                 core.hosts.nicknames(), core.mesh.core.nicknames(), core.ipam_controller.ring_owners()
             )
             return Observations(
-                check=result,
-                host_findings=host_findings,
-                report=report(),
-                nicknames=nicknames,
-                presence=core.presence.current,
+                evaluation=evaluation, report=report(), nicknames=nicknames, presence=core.presence.current
             )
 
         network = NetworkView(

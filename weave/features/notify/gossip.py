@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from weave.api.findings import Scope, Subject
+from weave.api.findings import MAX_SUBJECT_NAME, Scope, Subject
 from weave.api.notify import MAX_URL_CHARACTERS, RECEIVER_NAME, ReceiverFormat
 from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.features.notify.url import parse_url
@@ -83,7 +83,9 @@ def _validate_url(url: str) -> str:
 
 
 _NAME = TEXT.require(RECEIVER_NAME.fullmatch, "the name of a receiver")
-_SUBJECT = Record(Subject, scope=Key("s", one_of(list(Scope))), peer=Key("p", TEXT), name=Key("w", text(MAX_TEXT)))
+_SUBJECT = Record(
+    Subject, scope=Key("s", one_of(list(Scope))), peer=Key("p", TEXT), name=Key("w", text(MAX_SUBJECT_NAME))
+)
 _VALUES: Mapping[str, Codec[Any]] = {
     RECEIVER: Record(
         Receiver,

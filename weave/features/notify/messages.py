@@ -37,7 +37,8 @@ class Body(NamedTuple):
 def describe_fault(fault: Fault) -> str:
     """Return the line that opens an incident."""
     finding = fault.finding
-    sentences = [f"BROKEN on {finding.host}: {finding.cause}." if finding.host else f"BROKEN: {finding.cause}."]
+    label = "WARNING" if fault.is_warning else "BROKEN"
+    sentences = [f"{label} on {finding.host}: {finding.cause}." if finding.host else f"{label}: {finding.cause}."]
     if fault.sites:
         sentences.append(f"It affects {abbreviate_list(fault.sites, MAX_LISTED_SITES)}.")
     if finding.has_fix:

@@ -30,19 +30,20 @@ from weave.features.notify.gossip import (
     Write,
 )
 from weave.features.notify.state import NotifyState
-from weave.features.notify.survey import Survey
+from weave.features.notify.survey import FaultKey, Survey
 from weave.model.names import PeerName
 
-HOLD_S = 60.0
+HOLD_S = 45.0
 """How long a fault or a recovery must last. A restart of a router or a container is shorter."""
-MIN_HOLD_S = 30.0
+INTERVAL_S = HOLD_S
+"""The longest interval of rounds. A round takes up to 30 s, so a message follows its fault within two minutes."""
+MIN_HOLD_S = 20.0
 """A change of this age joins a message that is due, because the hosts behind one link are not lost at the same time."""
 DEBOUNCE_S = 5.0
 """The delay from a change of a host or a container to the round."""
 MIN_INTERVAL_S = 20.0
 """The shortest interval of the rounds that changes trigger, and the first backoff after a failed delivery."""
-INTERVAL_S = 300.0
-"""The interval of rounds in a quiet network, and the longest backoff."""
+MAX_BACKOFF_S = 300.0
 PENALTY_S = 1800.0
 """How long a host yields after a failed delivery. It must exceed the longest backoff."""
 
@@ -84,6 +85,10 @@ def elect_sender(receiver: str, advertisements: Mapping[PeerName, Advertisement]
     return min(candidates)[1] if candidates else None
 
 
+def _key_of(incident: Incident) -> FaultKey:
+    return FaultKey.of(incident.subject, incident.code)
+
+
 class Sender:
     """The role of this host. Call `elect` after each change, and run a round at `deadline`."""
 
@@ -97,7 +102,7 @@ class Sender:
         self._state = state
         self._rng = rng
         self._last_survey = Survey()
-        self._failing_since: dict[Subject, float] = {}
+        self._failing_since: dict[FaultKey, float] = {}
         self._well_since: dict[str, float] = {}
         """By the ID of an open incident."""
         self._last_round_at = -inf
@@ -139,15 +144,14 @@ class Sender:
 
     def begin_round(self, now: float) -> None:
         """Record the start of a check. A change during the check triggers another round."""
-        follows_change = self._triggered_round_at < inf
         self._last_round_at, self._triggered_round_at = now, inf
-        self._next_round_at = now + (HOLD_S if follows_change else INTERVAL_S)
+        self._next_round_at = now + INTERVAL_S
 
     def finish_round(self, survey: Survey, now: Instant) -> list[Delivery]:
         """Return the deliveries that are due, and schedule a round for those that must wait."""
         survey.keep_forgotten_hosts(self._last_survey)
         self._last_survey, began_at = survey, self._last_round_at
-        self._failing_since = {subject: self._failing_since.get(subject, began_at) for subject in survey.faults}
+        self._failing_since = self._date_faults(survey, began_at)
         self._well_since = {
             id_: self._well_since.get(id_, began_at)
             for id_, incident in self._state.incidents().items()
@@ -159,7 +163,7 @@ class Sender:
     def record_failure(self, name: str, reason: str, now: float) -> None:
         """Yield to the next host, and retry with backoff if there is none."""
         previous = self.failures.get(name)
-        backoff_s = MIN_INTERVAL_S if previous is None else min(2 * previous.backoff_s, INTERVAL_S)
+        backoff_s = MIN_INTERVAL_S if previous is None else min(2 * previous.backoff_s, MAX_BACKOFF_S)
         highest = max(penalties.get(name, 0) for penalties in self.advertisements.values())
         self.failures[name] = Failure(reason, now, backoff_s, min(highest + 1, MAX_PENALTY))
         self._schedule_round(now + backoff_s)
@@ -167,6 +171,12 @@ class Sender:
     def clear_failure(self, name: str) -> None:
         """End the penalty, because a delivery has succeeded or the receiver has changed."""
         self.failures.pop(name, None)
+
+    def _date_faults(self, survey: Survey, began_at: float) -> dict[FaultKey, float]:
+        """Return since when each fault lasts. A subject whose cause changes in each round still gets a message."""
+        settled = survey.faults.keys() | map(_key_of, self._state.incidents().values())
+        replaced = {key.subject: since for key, since in self._failing_since.items() if key not in settled}
+        return {key: self._failing_since.get(key, replaced.get(key.subject, began_at)) for key in survey.faults}
 
     def _schedule_round(self, due: float) -> None:
         self._next_round_at = min(self._next_round_at, due)
@@ -177,15 +187,15 @@ class Sender:
         if receiver.format is ReceiverFormat.HEARTBEAT:
             return Delivery(name, receiver) if self._is_due([], wait_s, now) else None
         incidents = self._state.incidents(name)
-        reported = {incident.subject for incident in incidents.values()}
-        opened = {subject: since for subject, since in self._failing_since.items() if subject not in reported}
+        reported = {*map(_key_of, incidents.values())}
+        opened = {key: since for key, since in self._failing_since.items() if key not in reported}
         ended = {id_: since for id_, since in self._well_since.items() if id_ in incidents}
         wait_s = max(
             wait_s, self._state.remaining_pause_s(now.unix), self._state.remaining_rate_limit_s(name, now.unix)
         )
         if not (opened or ended) or not self._is_due([*opened.values(), *ended.values()], wait_s, now):
             return None
-        changes = [self._open(name, subject, survey, now) for subject in sorted(opened) if self._joins(opened[subject])]
+        changes = [self._open(name, key, survey, now) for key in opened if self._joins(opened[key])]
         changes += self._end({id_: incidents[id_] for id_ in ended if self._joins(ended[id_])}, survey, now)
         lines = [*dict.fromkeys(line for line, _ in changes)]
         sent = SentLog((*self._state.recent_messages(name, now.unix), ceil(now.unix)))
@@ -208,17 +218,17 @@ class Sender:
         self._schedule_round(changed_at + HOLD_S)
         return False
 
-    def _open(self, name: str, subject: Subject, survey: Survey, now: Instant) -> tuple[str, Write]:
-        fault, began_at = survey.faults[subject], now.unix_time_of(self._failing_since[subject])
-        incident = Incident(name, subject, fault.display_name, fault.finding.code, began_at)
+    def _open(self, name: str, key: FaultKey, survey: Survey, now: Instant) -> tuple[str, Write]:
+        fault, began_at = survey.faults[key], now.unix_time_of(self._failing_since[key])
+        incident = Incident(name, key.subject, fault.display_name, fault.finding.code, began_at)
         return messages.describe_fault(fault), ((INCIDENT, self._rng.randbytes(8).hex()), incident)
 
     def _end(self, incidents: Mapping[str, Incident], survey: Survey, now: Instant) -> Iterator[tuple[str, Write]]:
-        """Yield the all-clears. If several partitions have opened an incident for one subject, the oldest counts."""
-        lines: dict[Subject, str] = {}
+        """Yield the all-clears. If several partitions have opened an incident for one name, the oldest counts."""
+        lines: dict[tuple[Subject, str], str] = {}
         for id_, incident in sorted(incidents.items(), key=lambda pair: pair[1].began_at):
             outcome = survey.outcome_of(incident)
             assert outcome is not None
             duration_s = now.unix_time_of(self._well_since[id_]) - incident.began_at
             line = messages.describe_all_clear(incident.display_name, outcome, duration_s)
-            yield lines.setdefault(incident.subject, line), ((INCIDENT, id_), None)
+            yield lines.setdefault((incident.subject, incident.display_name), line), ((INCIDENT, id_), None)

@@ -1,14 +1,15 @@
-"""Build the input of a round. The real judge turns the findings of the hosts into the report of the check."""
+"""Build the input of a round. The real judge turns the findings of the hosts into the evaluation."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from weave.api import codes
-from weave.api.findings import ContainerRef, Finding, Qualifier
+from weave.api.findings import ContainerRef, Finding
+from weave.api.subjects import build_directory
 from weave.controllers.presence.view import Presence
-from weave.diagnosis.judge.verdict import build_report
-from weave.diagnosis.observations import DependencyObservations, NetworkObservations
+from weave.diagnosis.judge.verdict import build_evaluation
+from weave.diagnosis.observations import DependencyObservations, IngressProbe, NetworkObservations
 from weave.features.notify.survey import Observations
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 from weave.model.names import PeerName
@@ -19,10 +20,10 @@ def container(host: str, service: str = "db") -> ContainerRef:
 
 
 def crash(host: str, service: str = "db") -> Finding:
-    """Return the warning that a host reports about a crashed container."""
+    """Return the error that a host reports about a crashed container."""
     reference = container(host, service)
     finding = codes.CONTAINER_NOT_RUNNING.finding(host, container=reference.name, status="Exited (3) 5 seconds ago")
-    return replace(finding, container=reference).qualified(Qualifier.UNCONFIRMED)
+    return replace(finding, container=reference)
 
 
 def endpoint(peer: str, host: str, service: str = "db") -> dict[str, Any]:
@@ -35,16 +36,17 @@ def observe(
     presence: Presence,
     findings: Iterable[Finding] = (),
     dependencies: Sequence[DependencyObservations] = (),
+    ingress: Sequence[IngressProbe] = (),
     **report_rows: object,
 ) -> Observations:
     findings = [*findings]
     silent = {finding.host for finding in findings if finding.has_code(codes.ROUTER_UNRESPONSIVE)}
     checked = [name for peer, name in nicknames.items() if peer in presence.connected and name not in silent]
-    report: Any = {"DNS": None, "Endpoints": [], **report_rows}
-    return Observations(
-        check=build_report(NetworkObservations(findings, checked, dependencies=dependencies)),
-        host_findings=findings,
-        report=report,
-        nicknames=nicknames,
-        presence=presence,
-    )
+    peers = [
+        {"Name": peer, "NickName": name, "Reachable": peer in presence.connected} for peer, name in nicknames.items()
+    ]
+    router = {"Name": presence.local_peer, "Peers": peers}
+    report: Any = {"Router": router, "IPAM": None, "IPAM6": None, "DNS": None, "Endpoints": [], **report_rows}
+    directory = build_directory(report, {})
+    observed = NetworkObservations(findings, checked, ingress=ingress, dependencies=dependencies, directory=directory)
+    return Observations(evaluation=build_evaluation(observed), report=report, nicknames=nicknames, presence=presence)

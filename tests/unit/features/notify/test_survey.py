@@ -1,6 +1,7 @@
 """Which findings open an incident, and which evidence ends it."""
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -9,10 +10,11 @@ from tests.unit.features.notify.observations import container, crash, endpoint, 
 from weave.api import codes
 from weave.api.findings import NETWORK, Finding, Qualifier, Scope, Subject
 from weave.controllers.presence.view import Presence
-from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
+from weave.diagnosis.observations import ConnectionObservations, DependencyObservations, IngressProbe
 from weave.features.notify.gossip import Absence, Incident
 from weave.features.notify.messages import describe_fault
-from weave.features.notify.survey import Outcome, Survey, build_survey, select_watched_hosts
+from weave.features.notify.survey import FaultKey, Outcome, Survey, build_survey, select_watched_hosts
+from weave.features.traffic.services.findings import service_findings
 from weave.model.names import PeerName
 
 P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
@@ -30,7 +32,21 @@ START_FAILED = replace(
 )
 DATABASE_DOWN = replace(crash("home2"), qualifiers=frozenset())
 DATABASE_GONE = codes.SERVER_GONE.finding("home2", address="10.32.0.5")
-SITE_DOWN = codes.SITE_DOWN.finding(name="shop.example.com", states="shop-web-1 on home2 is unreachable")
+SITE_DOWN = codes.SITE_DOWN.finding(name="shop.example.com", states="shop-db-1 on home2 is unreachable").affecting(
+    "db-of-home2"
+)
+SHOP = Subject.of_site("shop.example.com")
+SITES = [
+    {
+        "Name": SHOP.name,
+        "Project": "shop",
+        "Backends": [{"ContainerID": "db-of-home2", "Container": "shop-db-1", "NickName": "home2"}],
+    }
+]
+SERVED = IngressProbe("vps", SHOP.name, "edge/traefik")
+EXPIRED = replace(
+    SERVED, fault=codes.SITE_CERTIFICATE_MISSING.finding("vps", proxy="traefik", url=SHOP.name, error="expired")
+)
 
 
 def survey(*findings: Finding, lost: PeerName | None = None, absences=None, **inputs) -> Survey:
@@ -40,7 +56,13 @@ def survey(*findings: Finding, lost: PeerName | None = None, absences=None, **in
 
 def dependency(error: Finding) -> DependencyObservations:
     connection = ConnectionObservations("shop/web", "shop/db", "vps", findings=[error])
-    return DependencyObservations("web-of-vps", "shop/web does not reach shop/db", "shop/db", connection)
+    return DependencyObservations(
+        "web-of-vps", "shop/web does not reach shop/db", "shop/db", connection, server_ids=frozenset({"db-of-home2"})
+    )
+
+
+def subjects(result: Survey) -> list[Subject]:
+    return [key.subject for key in result.faults]
 
 
 def outcome(result: Survey, subject: Subject, code: str = "") -> Outcome | None:
@@ -50,9 +72,10 @@ def outcome(result: Survey, subject: Subject, code: str = "") -> Outcome | None:
 def test_a_crash_names_the_sites_of_its_project() -> None:
     sites = [{"Name": f"{project}.example.com", "Project": project, "Backends": []} for project in ("shop", "blog")]
     assert {
-        subject: describe_fault(fault) for subject, fault in survey(crash("home2"), Sites=sites).faults.items()
+        key.subject: describe_fault(fault) for key, fault in survey(crash("home2"), Sites=sites).faults.items()
     } == {
-        DATABASE: "BROKEN on home2: the container shop-db-1 has crashed. It affects shop.example.com. "
+        DATABASE: "BROKEN on home2: the container shop-db-1 is stopped or restarting: Exited (3) 5 seconds ago. "
+        "It affects shop.example.com. "
         "Fix: start the container; if it keeps exiting, read `docker logs shop-db-1`"
     }
 
@@ -60,56 +83,61 @@ def test_a_crash_names_the_sites_of_its_project() -> None:
 def test_an_absent_host_that_only_the_ring_names_is_a_fault_until_it_is_removed() -> None:
     hosts = select_watched_hosts({P1: "vps", P2: "forgotten"}, mesh_peers={P1}, ring_owners={P1, P3})
     observed = observe(hosts, Presence.of_connected(P1, {P1}))
-    assert [*build_survey(observed, {}).faults] == [Subject(Scope.REACHABILITY, P3)]
+    assert subjects(build_survey(observed, {})) == [Subject(Scope.REACHABILITY, P3)]
     assert build_survey(observed, {P3: Absence(is_removed=True)}).faults == {}
 
 
 def test_a_client_that_crashes_with_its_server_is_no_root_cause() -> None:
     result = survey(crash("home2"), crash("vps", "web"), dependencies=[dependency(DATABASE_DOWN)])
-    assert [*result.faults] == [DATABASE]
+    assert subjects(result) == [DATABASE]
     assert outcome(result, WEB) is None
 
 
 def test_a_client_that_crashes_with_the_host_of_its_server_is_no_root_cause() -> None:
     client, dependencies = crash("vps", "web"), [dependency(DATABASE_GONE)]
-    assert [*survey(client, dependencies=dependencies, lost=P2).faults] == [Subject(Scope.REACHABILITY, P2)]
-    assert [*survey(client, codes.RUNTIME_UNRESPONSIVE.finding("home2"), dependencies=dependencies).faults] == [HOME2]
+    assert subjects(survey(client, dependencies=dependencies, lost=P2)) == [Subject(Scope.REACHABILITY, P2)]
+    assert subjects(survey(client, codes.RUNTIME_UNRESPONSIVE.finding("home2"), dependencies=dependencies)) == [HOME2]
 
 
-def test_a_client_that_policy_denies_is_no_root_cause() -> None:
+def test_a_denial_is_a_fault_of_its_client() -> None:
     denial = codes.POLICY_DENIES.finding("home2", flow="tcp/5432", direction="the connection", error="", request="")
-    assert [*survey(crash("vps", "web"), dependencies=[dependency(denial)]).faults] == [HOME2]
+    assert [*survey(crash("vps", "web"), dependencies=[dependency(denial)]).faults] == [(WEB, denial.code)]
 
 
-@pytest.mark.parametrize("cause", [DATABASE_GONE, DATABASE_DOWN], ids=["removed", "stopped"])
-def test_a_crash_is_a_fault_if_its_cause_is_only_a_warning(cause: Finding) -> None:
-    exited = crash("vps", "web").qualified(Qualifier.UNUSED)
-    [fault] = survey(exited, dependencies=[dependency(cause)]).faults.values()
-    assert describe_fault(fault).startswith("BROKEN on vps: the container shop-web-1 has crashed. Fix: start the")
-
-
-def test_a_restart_loop_names_the_server_that_was_removed() -> None:
-    [fault] = survey(crash("vps", "web"), dependencies=[dependency(DATABASE_GONE)]).faults.values()
-    assert describe_fault(fault).startswith(
-        "BROKEN on vps: the container shop-web-1 has crashed: shop/web does not reach shop/db: no reachable host has "
-        "that server, whose last IP was 10.32.0.5. Fix: start the server again"
-    )
-
-
-def test_a_restart_loop_is_a_fault_if_its_server_was_stopped_on_the_same_host() -> None:
-    stopped = replace(DATABASE_DOWN, host="vps", container=None)
-    assert [*survey(crash("vps", "web"), dependencies=[dependency(stopped)]).faults] == [WEB]
+@pytest.mark.parametrize("cause", [DATABASE_GONE, replace(DATABASE_DOWN, container=None)], ids=["removed", "stopped"])
+def test_a_crash_is_reported_as_the_fault_of_its_missing_server(cause: Finding) -> None:
+    [(key, fault)] = survey(crash("vps", "web"), dependencies=[dependency(cause)]).faults.items()
+    assert key == (DATABASE, cause.code)
+    assert describe_fault(fault).startswith(f"BROKEN on home2: shop/web does not reach shop/db: {cause.cause}. Fix: ")
 
 
 def test_an_unrelated_fault_hides_no_crash() -> None:
     result = survey(crash("vps", "web"), crash("home2", "cache"), FULL_DISK, dependencies=[dependency(DATABASE_GONE)])
-    assert {*result.faults} == {WEB, Subject(Scope.WORKLOAD, P2, "shop/cache"), HOME2}
+    assert {*subjects(result)} == {DATABASE, Subject(Scope.WORKLOAD, P2, "shop/cache"), HOME2}
 
 
-def test_a_lost_host_hides_its_symptoms() -> None:
+def test_each_cause_on_a_host_is_a_fault_of_its_own() -> None:
+    other = codes.RECONCILE_FAILED.finding("home2", message="another error")
+    assert [*survey(FULL_DISK, other).faults] == [(HOME2, FULL_DISK.code), (HOME2, other.code)]
+
+
+def test_two_hosts_with_one_nickname_are_two_subjects() -> None:
+    twins = {P1: "vps", P2: "twin", P3: "twin"}
+    running = [endpoint(P2, "home2"), endpoint(P3, "office1")]
+    crashes = [replace(crash(host), host="twin") for host in ("home2", "office1")]
+    observed = observe(twins, Presence.of_connected(P1, twins.keys()), crashes, Endpoints=running)
+    assert [error.subject.peer for error in observed.evaluation.errors] == [P2, P3]
+
+
+def test_a_failure_in_the_proxy_is_a_fault_of_the_site() -> None:
+    assert subjects(survey(ingress=[EXPIRED])) == [SHOP]
+
+
+def test_a_lost_host_hides_only_its_symptoms() -> None:
     unreachable = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
-    assert [*survey(unreachable, SITE_DOWN, lost=P2).faults] == [Subject(Scope.REACHABILITY, P2)]
-    assert [*survey(SITE_DOWN).faults] == [NETWORK]
+    result = survey(unreachable, SITE_DOWN, replace(FULL_DISK, host=""), lost=P2, Sites=SITES)
+    assert subjects(result) == [Subject(Scope.REACHABILITY, P2), NETWORK]
+    assert subjects(survey(SITE_DOWN, Sites=SITES, Endpoints=RUNNING)) == [DATABASE]
 
 
 def test_a_warning_and_a_drained_host_are_no_faults() -> None:
@@ -118,23 +146,25 @@ def test_a_warning_and_a_drained_host_are_no_faults() -> None:
 
 def test_a_stopped_docker_is_a_fault_unless_its_host_is_drained() -> None:
     outage = codes.RUNTIME_UNRESPONSIVE.finding("home2")
-    assert describe_fault(survey(outage).faults[HOME2]).startswith("BROKEN on home2: Docker is stopped")
+    assert describe_fault(survey(outage).faults[FaultKey(HOME2, outage.code)]).startswith(
+        "WARNING on home2: Docker is stopped"
+    )
     assert not survey(outage, absences={P2: Absence(is_removed=False)}).faults
 
 
 def test_a_merged_finding_is_a_fault_of_each_host() -> None:
-    assert {*survey(FULL_DISK, replace(FULL_DISK, host="office1")).faults} == {HOME2, Subject(Scope.HOST, P3)}
+    assert {*subjects(survey(FULL_DISK, replace(FULL_DISK, host="office1")))} == {HOME2, Subject(Scope.HOST, P3)}
 
 
 def test_both_ends_report_the_same_link() -> None:
     reverse = replace(LINK_DOWN, host="vps", other_host="home2")
-    assert [*survey(LINK_DOWN).faults] == [*survey(reverse).faults] == [LINK]
+    assert subjects(survey(LINK_DOWN)) == subjects(survey(reverse)) == [LINK]
 
 
 def test_a_service_without_a_healthy_backend_is_a_fault_of_the_backend() -> None:
     backend = {"ContainerID": "db-of-home2", "NickName": "home2", "State": "down", "Reason": "connection refused"}
-    service = {**SERVICE, "Backends": [backend]}
-    assert [*survey(Services=[service], Endpoints=RUNNING).faults] == [DATABASE]
+    service: Any = {**SERVICE, "Backends": [backend]}
+    assert subjects(survey(*service_findings([service]), Endpoints=RUNNING)) == [DATABASE]
 
 
 def test_a_container_outside_compose_recovers_by_its_dns_name() -> None:
@@ -160,8 +190,13 @@ def test_a_container_outside_compose_recovers_by_its_dns_name() -> None:
         (DATABASE, survey(lost=P2, Revoked=[P2]), Outcome.REMOVED),
         (HOME2, survey(), Outcome.RECOVERED),
         (HOME2, survey(FULL_DISK.qualified(Qualifier.DEGRADED)), None),
-        (HOME2, survey(codes.RECONCILE_FAILED.finding("home2", message="another error")), None),
+        (HOME2, survey(codes.RECONCILE_FAILED.finding("home2", message="another error")), Outcome.RECOVERED),
         (HOME2, survey(codes.HOST_NOT_CHECKED.finding("home2", error="timeout")), None),
+        (SHOP, survey(ingress=[SERVED], Sites=SITES), Outcome.RECOVERED),
+        (SHOP, survey(ingress=[SERVED, EXPIRED], Sites=SITES), None),
+        (SHOP, survey(ingress=[replace(SERVED, untested_reason="no time")], Sites=SITES), None),
+        (SHOP, survey(), Outcome.REMOVED),
+        (SHOP, survey(lost=P2), None),
         (LINK, survey(), Outcome.RECOVERED),
         (LINK, survey(lost=P2), None),
         (NETWORK, survey(lost=P2), None),

@@ -1,6 +1,6 @@
 """Report the host names that a project owns, and that no running container has. No I/O.
 
-A project also keeps the names that it has given up. So only a project with a stopped container gets a warning.
+A project also keeps the names that it has given up. So only a project with a stopped container gets a finding.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -10,7 +10,7 @@ from weave.api import codes
 from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.sites import SiteReport
 from weave.api.text.formatting import abbreviate_list
-from weave.api.workloads import identify_workload
+from weave.api.workloads import compose_workload_of, identify_workload
 from weave.features.traffic.sites.ownership import host_name_of
 from weave.model.labels import compose_service_of
 from weave.model.runtime_containers import RuntimeContainer
@@ -36,7 +36,7 @@ def unserved_name_notes(unserved: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def stopped_site_warnings(unserved: Mapping[str, str], stopped: Sequence[RuntimeContainer]) -> Iterator[Finding]:
-    """Yield a warning for each project that has both such names and stopped containers."""
+    """Yield a finding for each project that has both such names and stopped containers."""
     for project in sorted(set(unserved.values())):
         names = [name for name, owner in unserved.items() if owner == project]
         containers = [container for container in stopped if _project_of(container) == project]
@@ -46,8 +46,12 @@ def stopped_site_warnings(unserved: Mapping[str, str], stopped: Sequence[Runtime
         outage = codes.SITE_DOWN.finding(
             name=abbreviate_list(names, MAX_LISTED), states=abbreviate_list(states, MAX_LISTED)
         )
-        backend = ContainerRef(containers[0].container_id, containers[0].name)
-        yield replace(outage, container=backend).qualified(Qualifier.STOPPED)
+        remedy = (
+            f"start the container; to give up the site, remove the container, or run `weave sites release {project}`"
+        )
+        first = containers[0]
+        backend = ContainerRef(first.container_id, first.name, compose_workload_of(first.labels))
+        yield replace(outage, container=backend, remedy=remedy).qualified(Qualifier.STOPPED)
 
 
 def _project_of(container: RuntimeContainer) -> str:
