@@ -15,7 +15,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from getpass import getpass
@@ -42,10 +42,16 @@ MAX_PASSWORD_BYTES = 1024
 SSH_FAILED = 255
 """The exit status of ssh's own failures."""
 _OPTIONS = (
-    *("-a", "-x", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oControlMaster=no", "-oControlPersist=no"),
-    *("-oConnectTimeout=20", "-oServerAliveInterval=15"),
+    "-a",
+    "-x",
+    "-oRemoteCommand=none",
+    "-oClearAllForwardings=yes",
+    "-oControlMaster=no",
+    "-oControlPersist=no",
 )
 """With `ControlPersist`, ssh would discard the messages of a jump host or a `ProxyCommand`."""
+_DEFAULT_OPTIONS = {"connecttimeout none": "-oConnectTimeout=20", "serveraliveinterval 0": "-oServerAliveInterval=15"}
+"""The option that replaces each line of `ssh -G`. An option would override the operator's own setting."""
 _LOGIN_POLL_S = 0.01
 _PR_SET_PDEATHSIG = 1
 _PREAMBLE = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin:/snap/bin; cd /; "
@@ -73,6 +79,7 @@ class Host:
         self._sudo: tuple[str, ...] = ()
         self._password_line = b""
         self._master: subprocess.Popen[bytes] | None = None
+        self._default_options: Sequence[str] = ()
 
     def say(self, text: str) -> None:
         """Print each line of a text after the host's name. The text may be the host's, so it cannot move the cursor."""
@@ -81,14 +88,14 @@ class Host:
 
     def read_hostname(self) -> str:
         """Return the `HostName` that the ssh configuration has for this destination."""
-        settings = self._run_ssh("read the ssh configuration", self._ssh_argv("-G")).stdout.splitlines()
-        return next((line.split()[1] for line in settings if line.startswith("hostname ")), self.name)
+        return next((line.split()[1] for line in self._read_settings() if line.startswith("hostname ")), self.name)
 
     def log_in(self) -> bool:
         """Open the connection, and return whether `sudo` needs a password."""
         script = (
             'if [ "$(id -u)" = 0 ]; then echo root; elif sudo -kn sh -c :; then echo sudo; else command -v sudo; fi'
         )
+        self._default_options = [_DEFAULT_OPTIONS[line] for line in self._read_settings() if line in _DEFAULT_OPTIONS]
         self._start_master()
         result = self.run("log in", script)
         access = result.stdout.strip()
@@ -214,6 +221,9 @@ class Host:
         if self._control_path.exists():  # `ssh` is a wrapper, whose child has not got the signal
             subprocess.run(self._ssh_argv("-Oexit"), capture_output=True, timeout=STEP_TIMEOUT_S, check=False)
 
+    def _read_settings(self) -> list[str]:
+        return self._run_ssh("read the ssh configuration", self._ssh_argv("-G")).stdout.splitlines()
+
     def _start_master(self) -> None:
         """Open the shared connection. ssh creates its socket once the server has accepted the login."""
         self._master = subprocess.Popen(
@@ -231,7 +241,7 @@ class Host:
             raise EnvironmentFailure(f"{self.name}: cannot log in: ssh has failed, see its message above")
 
     def _ssh_argv(self, *options: str) -> list[str]:
-        return ["ssh", *options, *_OPTIONS, "-S", str(self._control_path), "--", self.name]
+        return ["ssh", *options, *_OPTIONS, *self._default_options, "-S", str(self._control_path), "--", self.name]
 
     def _run_ssh(self, step: str, argv: Sequence[str], stdin: bytes = b"", timeout_s: float = STEP_TIMEOUT_S) -> Result:
         try:
@@ -242,6 +252,16 @@ class Host:
         if result.status == SSH_FAILED:  # the partial output of a step may have secrets
             self.require_success(step, Result(result.status, result.stdout.partition(_MARKER)[0], result.stderr))
         return result
+
+
+class OperatorShell(Host):
+    """Runs the scripts on the operator's own machine, as the operator."""
+
+    def __init__(self) -> None:
+        super().__init__("localhost", Path())
+
+    def _ssh_argv(self, *_options: str) -> list[str]:
+        return ["sh", "-c"]
 
 
 def blank_control_characters(text: str) -> str:
@@ -300,9 +320,12 @@ def _last_line(result: Result) -> str:
 
 @contextmanager
 def connect(
-    names: Sequence[str], *, asks_for_password: bool = True, omits_unreachable: bool = False
+    names: Sequence[str], *, asks_for_password: bool = True, optional: Collection[str] = ()
 ) -> Iterator[list[Host]]:
-    """Log in to all hosts, and become root there. Ask once for the password of all hosts whose `sudo` needs one."""
+    """Log in to all hosts, and become root there. Ask once for the password of all hosts whose `sudo` needs one.
+
+    An `optional` host that is unreachable is reported, and left out.
+    """
     if shutil.which("ssh") is None:
         raise EnvironmentFailure("ssh is not installed; install OpenSSH's client (Debian: apt install openssh-client)")
     with ExitStack() as stack:
@@ -314,7 +337,7 @@ def connect(
                 if host.log_in():
                     sudo_hosts.append(host)
             except EnvironmentFailure as exc:
-                if not omits_unreachable:
+                if host.name not in optional:
                     raise
                 click.echo(exc, err=True)
             else:

@@ -8,12 +8,13 @@ import hashlib
 import io
 import json
 import tarfile
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
 
 from weave.cli.remote.compose.deployment import Deployment, Target
+from weave.cli.remote.compose.moves import Storage, Survey, extend_probes
 from weave.cli.remote.compose.plan import Intent, select_rollback
 from weave.cli.remote.compose.project import Model, Project
 from weave.cli.remote.compose.release import Release, parse_release
@@ -57,12 +58,50 @@ def hash_service(definition: Model) -> str:
     return hashlib.sha256(json.dumps(definition, sort_keys=True).encode()).hexdigest()
 
 
+class MemoryDisk:
+    """Moves the tokens of a host."""
+
+    def __init__(self, host: MemoryHost) -> None:
+        self._host = host
+        self.staged: dict[str, int] = {}
+
+    def survey(self, paths: Mapping[str, str], _ignored_ids: Collection[str], *, is_host: bool) -> Survey:
+        assert is_host
+        contents = {path: FILLED if path in self._host.disk else MISSING for path in paths.values()}
+        return Survey({source: Storage(path, contents[path], 1, "/", 9) for source, path in paths.items()})
+
+    def create_volume(self, _name: str, _labels: Mapping[str, str]) -> None:
+        self._host.world.tick()
+
+    def send(self, path: str) -> Generator[int]:
+        self._host.world.tick()
+        yield self._host.disk[path]
+
+    def receive(self, path: str, archive: Iterable[int]) -> None:
+        (self.staged[path],) = archive
+
+    def checksum(self, original: Storage, staged_for: str = "") -> int:
+        return self.staged[staged_for] if staged_for else self._host.disk[original.path]
+
+    def install(self, _original: Storage, path: str, aside: str) -> None:
+        self._host.world.tick()
+        if path in self._host.disk:
+            assert aside
+            self._host.disk[f"{aside}-{next(self._host.world.serials)}"] = self._host.disk[path]
+        self._host.disk[path] = self.staged.pop(path)
+
+    def discard(self, _paths: Iterable[str]) -> None:
+        self._host.world.tick()
+        self.staged.clear()
+
+
 class MemoryHost:
     def __init__(self, name: str, world: MemoryWorld) -> None:
         self.name, self.world = name, world
         self.ssh = SimpleNamespace(name=name, say=lambda text: world.output.append(f"{name}: {text}"))
         self.first_check = None
         self.disk: dict[str, int] = {}
+        self.data = MemoryDisk(self)
         self.containers: dict[str, Container] = {}
         self.last_started: list[Container] = []
         self.releases: dict[int, Release] = {}
@@ -133,6 +172,18 @@ class MemoryHost:
             self.world.events.append(f"{self.name}: remove {name}")
             del self.containers[name]
 
+    def stop(self, services: Collection[str]) -> None:
+        self._set_status(services, "exited", "stop")
+
+    def restart(self, services: Collection[str], _container_ids: Collection[str]) -> None:
+        self._set_status(services, "running", "restart")
+
+    def _set_status(self, services: Collection[str], status: str, event: str) -> None:
+        self.world.tick()
+        for name in services:
+            self.world.events.append(f"{self.name}: {event} {name}")
+            self.containers[name] = replace(self.containers[name], status=status)
+
     def start(self, number: int, services: Collection[str], *, recreated, removed=(), **_options: object) -> None:
         self.remove(removed)
         for name in services:
@@ -197,12 +248,19 @@ class MemoryWorld:
         return [host.containers[name].image for host in self.hosts.values() if name in host.containers]
 
     def up(
-        self, layout: Mapping[str, Mapping[str, Model]], *selected: str, force: bool = False, skip: str = ""
+        self,
+        layout: Mapping[str, Mapping[str, Model]],
+        *selected: str,
+        force: bool = False,
+        skip: str = "",
+        **intended: Sequence[str],
     ) -> list[str]:
         """Deploy the services of each host, and return the events."""
         releases = {name: build_release(services) for name, services in layout.items() if name != skip}
-        intent = Intent(releases, {skip: layout[skip]} if skip else {}, selected)
-        return self._run(layout, releases, lambda _: Target(intent), force=force, skip=skip)
+        intent = Intent(releases, {skip: layout[skip]} if skip else {}, selected, **intended)
+        return self._run(
+            layout, extend_probes(releases, intent.moved), lambda _: Target(intent), force=force, skip=skip
+        )
 
     def down(self, *names: str) -> list[str]:
         intent = Intent(dict.fromkeys(names, Release()))

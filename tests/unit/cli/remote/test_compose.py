@@ -131,7 +131,7 @@ def test_an_unchanged_project_needs_two_commands_on_each_host(world: World, tmp_
     ssh = tmp_path / "bin/ssh"
     write(ssh, ssh.read_text().replace("exec", f'echo "$1" >> {tmp_path}/calls; exec'), 0o755)
     assert up(world) == "vps: no change\nshop is up\n"
-    assert (tmp_path / "calls").read_text().split() == ["-N", "-T", "-T"]
+    assert (tmp_path / "calls").read_text().split() == ["-G", "-N", "-T", "-T"]
 
 
 def test_an_interrupted_step_finishes_and_keeps_the_lock(world: World) -> None:
@@ -250,6 +250,14 @@ def test_an_unreachable_host_prevents_all_changes_unless_it_is_skipped(world: Wo
     assert world.take_events() == []
     up(world, "--skip-host", "vps")
     assert world.take_events()[0] == "home: up db"
+
+
+def test_an_unused_host_that_is_off_prevents_no_change(world: World) -> None:
+    place(world, "vps: [db, web], home: []")
+    up(world)
+    write(world.directory / "home/off", "")
+    write(world.project / "db.key", "changed")
+    assert "vps: recreate db (secret changed)" in up(world)
 
 
 def test_a_run_that_has_failed_halfway_is_repeated_without_force(world: World) -> None:

@@ -99,5 +99,13 @@ def test_the_messages_of_ssh_reach_the_operator(
     write(root / "etc/hostname", "host-with-banner")
     write(root / "etc/sshd_config", (root / "etc/sshd_config").read_text() + sshd_setting)
     write(world.ssh_config, f"{ssh_setting}\n{world.ssh_config.read_text()}")
-    with ssh.connect(["a"], omits_unreachable=True):
+    with ssh.connect(["a"], optional=["a"]):
         assert message in "".join(capfd.readouterr())
+
+
+@pytest.mark.parametrize(("setting", "seconds"), [("", 20), ("ConnectTimeout 45", 45)])
+def test_the_timeout_of_a_login_is_the_operators_if_set(world: World, setting: str, seconds: int) -> None:
+    world.add_host("a")
+    write(world.ssh_config, f"{setting}\n{world.ssh_config.read_text()}")
+    with ssh.connect(["a"]) as (host,):
+        assert f"connecttimeout {seconds}" in host._read_settings()

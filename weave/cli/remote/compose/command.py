@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -10,7 +11,7 @@ import click
 from weave.api.sites import ProxyType
 from weave.api.text.formatting import align_columns
 from weave.cli.common import GroupWithSuggestions, suggest_similar_name
-from weave.cli.remote.compose import monitor, preconditions, restrictions
+from weave.cli.remote.compose import monitor, moves, preconditions, restrictions
 from weave.cli.remote.compose.copies import Bundler
 from weave.cli.remote.compose.deployment import Deployment, States, Target, explain_unreachable
 from weave.cli.remote.compose.host import COMPOSE, ProjectHost
@@ -90,8 +91,15 @@ _SERVICES = click.argument("services", nargs=-1, metavar="[SERVICE]...")
 @compose.command(epilog="Example: weave compose up")
 @_SERVICES
 @_FORCE
+@click.option(
+    "--move-data",
+    "moved",
+    multiple=True,
+    metavar="SERVICE",
+    help="Bring this service's data from its former host, or else from your directory. Repeatable.",
+)
 @_with_host_options
-def up(services: Sequence[str], force: bool, skipped: Sequence[str], dry_run: bool) -> None:
+def up(services: Sequence[str], moved: Sequence[str], force: bool, skipped: Sequence[str], dry_run: bool) -> None:
     """Start or update all services, or some with their dependencies, and check the result.
 
     Each host gets only its own services, with their configs, secrets and read-only mounts. A failure stops the
@@ -100,7 +108,8 @@ def up(services: Sequence[str], force: bool, skipped: Sequence[str], dry_run: bo
     source = _find_source()
     project = source.render()
     require_deployable(project)
-    _require_services(project, services)
+    _require_services(project, [*services, *moved])
+    selected = [*services, *moved] if services else []
     bundler = Bundler(source, project)
     names = _select_hosts(project, skipped)
     drafts = {name: bundler.build(name, project.services, {}) for name in names}
@@ -109,17 +118,20 @@ def up(services: Sequence[str], force: bool, skipped: Sequence[str], dry_run: bo
         running = {
             container.service for state in states.values() for container in state.containers if container.is_live
         }
-        active = select_active(project, running, services, names)
+        active = select_active(project, running.union(moved), selected, names)
         for name, state in states.items():
             preconditions.require_connected_services(project, name, state)
         _refuse_lost_restrictions(project, hosts, states)
         releases = {name: bundler.build(name, active, state.attributes) for name, state in states.items()}
-        intent = _build_intent(project, releases, services, local_paths=bundler.paths)
+        intent = _build_intent(project, releases, selected, local_paths=bundler.paths)
+        intent = replace(intent, moved=moved, unreachable=[name for name in names if name not in states])
         return Target(intent, bundler.copies, bundler.list_copied_names(), bundler.notes)
 
-    with _connect(project, names) as hosts:
+    with _connect(project, names, optional=[name for name in names if not project.placement[name]]) as hosts:
         local = LocalRegistry(project.name, source.directory)
-        Deployment(project, hosts, local, force=force, dry_run=dry_run).run(drafts, choose_target)
+        Deployment(project, hosts, local, force=force, dry_run=dry_run).run(
+            moves.extend_probes(drafts, moved), choose_target
+        )
     if not dry_run and any(draft.services for draft in drafts.values()):
         click.echo(f"{project.name} is up")
 
@@ -162,7 +174,7 @@ def ps(services: Sequence[str]) -> None:
     """List the containers of all reachable hosts, with their health, image and release."""
     project = _find_source().render()
     _require_services(project, services)
-    with _connect(project, list(project.placement), omits_unreachable=True) as hosts:
+    with _connect(project, list(project.placement), optional=project.placement) as hosts:
         rows = list(monitor.list_rows(monitor.read_containers(hosts, services)))
     click.echo("\n".join(align_columns(rows)))
 
@@ -178,7 +190,7 @@ def logs(services: Sequence[str], follow: bool, tail: int | None) -> None:
     project = _find_source().render()
     _require_services(project, services)
     options = [f"--tail={'all' if tail is None else tail}", *(["--follow"] if follow else [])]
-    with _connect(project, list(project.placement), omits_unreachable=True) as hosts:
+    with _connect(project, list(project.placement), optional=project.placement) as hosts:
         monitor.print_logs(hosts, project.name, monitor.read_containers(hosts, services), options)
 
 
@@ -241,11 +253,11 @@ def _select_hosts(project: Project, skipped: Collection[str]) -> list[str]:
 
 @contextmanager
 def _connect(
-    project: Project, names: Sequence[str], *, omits_unreachable: bool = False
+    project: Project, names: Sequence[str], *, optional: Collection[str] = ()
 ) -> Iterator[dict[str, ProjectHost]]:
     with ExitStack() as stack:
         try:
-            connected = stack.enter_context(connect(names, omits_unreachable=omits_unreachable))
+            connected = stack.enter_context(connect(names, optional=optional))
         except EnvironmentFailure as exc:
             raise explain_unreachable(exc) from exc
         yield {ssh.name: ProjectHost(ssh, project.name) for ssh in connected}

@@ -7,9 +7,18 @@ from hashlib import sha256
 from pathlib import PurePath
 
 from weave.cli.remote.compose.host_file import LocalPath, list_file_uses, overlaps
-from weave.cli.remote.compose.places import Places, is_anonymous, is_inherited, list_desired
+from weave.cli.remote.compose.places import (
+    Places,
+    is_anonymous,
+    is_gone,
+    is_inherited,
+    is_movable,
+    list_desired,
+    list_retired,
+    overlaps_any,
+)
 from weave.cli.remote.compose.release import Release, as_path, is_copy, is_data_mount, is_path
-from weave.cli.remote.compose.state import EMPTY, MISSING, HostState, Place, Status
+from weave.cli.remote.compose.state import FILLED, MISSING, HostState, Place
 
 _EMPTY_FILE = sha256().hexdigest()
 
@@ -20,6 +29,8 @@ class Risk:
 
     service: str
     message: str
+    is_movable: bool = False
+    """`--move-data` would bring the data to the service."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,10 +51,25 @@ class Guard:
         is_new = not own and not has_run
         if not (own and has_run):  # otherwise other hosts can only have the data of other replicas
             if locations := list(dict.fromkeys(self._locate_other_data(host, service, is_new=is_new))):
-                messages.append(f"{service} would start on {host} without its data, which {' and '.join(locations)}")
+                message = f"{service} would start on {host} without its data, which {' and '.join(locations)}"
+                yield Risk(service, message, is_movable=is_new and self._has_left_movable_data(service))
             if is_new:
                 messages += self._list_split_volumes(host, service)
-        return (Risk(service, message) for message in messages if message)
+        messages += self._list_retired_mounts(host, service)
+        yield from (Risk(service, message) for message in messages if message)
+
+    def _has_left_movable_data(self, service: str) -> bool:
+        left = (host for host in self.states if service not in self.placement[host])
+        return any(
+            place.service == service and is_movable(place.source) for host in left for place in self.places[host]
+        )
+
+    def _list_retired_mounts(self, host: str, service: str) -> Iterator[str]:
+        state = self.states[host]
+        for place in sorted(list_desired(self.releases[host], service, state)):
+            moved = [source for source in state.record.moved if overlaps_any(place.source, [source])]
+            if moved and state.content_of(place.source) == FILLED and list_retired(moved, self.places[host]):
+                yield f"{service} would start on {host} with a retired copy in {self._describe(host, place.source)}"
 
     def _check_place(self, host: str, place: Place) -> str:
         release, state = self.releases[host], self.states[host]
@@ -60,13 +86,9 @@ class Guard:
         if state.normalize(mount.source) != place.source:
             source = self._describe(host, mount.source)
             return f"{service} on {host} would mount {source} at {place.target}, but its data is in {data}"
-        if self._is_gone(host, place):
+        if is_gone(place, state):
             return f"{service} has had data in {data} on {host}, which is now {state.content_of(place.source)}"
         return ""
-
-    def _is_gone(self, host: str, place: Place) -> bool:
-        content = self.states[host].content_of(place.source)
-        return content == MISSING or (content == EMPTY and place.status is Status.LOST)
 
     def _locate_other_data(self, host: str, service: str, *, is_new: bool) -> Iterator[str]:
         """Yield the data that the service has left on other hosts, or that it has had under another name."""
@@ -83,7 +105,7 @@ class Guard:
                         yield f"is on {where}"
                 elif is_new and not place.service and desired:
                     yield f"may be on {other}" if other != host else f"{host} may have lost"
-                elif is_new and place.source in sources and other == host and self._is_gone(host, place):
+                elif is_new and place.source in sources and other == host and is_gone(place, self.states[host]):
                     yield f"was on {where}"
                 elif is_new and place.source in sources - used and other != host:
                     yield f"is on {where}"
@@ -117,6 +139,14 @@ class Guard:
         if not source:
             return "an anonymous volume"
         return self.states[host].resolve(source) if host in self.states else source
+
+
+def describe_refusal(risks: Collection[Risk]) -> str:
+    """Return the error for risks that the operator has not accepted."""
+    fixes = [f"copy the data if it is needed, and add --force {' '.join(sorted({risk.service for risk in risks}))}"]
+    if movable := sorted({risk.service for risk in risks if risk.is_movable}):
+        fixes.insert(0, f"run `weave compose up {' '.join(f'--move-data {service}' for service in movable)}`")
+    return f"{'; '.join(dict.fromkeys(risk.message for risk in risks))}. Nothing was changed; {', or '.join(fixes)}"
 
 
 def list_deployed_files(state: HostState) -> dict[str, str]:
@@ -161,7 +191,8 @@ def list_file_risks(
             yield Risk(
                 service,
                 f"{service} would start with an empty {state.resolve(path)} on {host}, but your {use.source} has files "
-                "(weave copies only read-only directories of the project: add `:ro`, or copy the files there)",
+                "(if the service only reads them, add `:ro`)",
+                is_movable=is_movable(path),
             )
 
 

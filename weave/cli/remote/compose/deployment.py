@@ -16,12 +16,14 @@ from weave.api.check import CheckReport
 from weave.api.networks import NetworkReport
 from weave.api.severity import BROKEN
 from weave.api.text.check import format_finding
-from weave.cli.remote.compose import data_guard, health, places, preconditions
+from weave.cli.remote.compose import data_guard, health, moves, places, preconditions
 from weave.cli.remote.compose.copies import MAX_FILES, Entry
 from weave.cli.remote.compose.data_guard import Risk
 from weave.cli.remote.compose.executor import Executor
 from weave.cli.remote.compose.host import ProjectHost
 from weave.cli.remote.compose.local_registry import LocalRegistry
+from weave.cli.remote.compose.mover import Mover
+from weave.cli.remote.compose.moves import Move
 from weave.cli.remote.compose.plan import (
     CreateNetwork,
     Intent,
@@ -168,11 +170,7 @@ class Deployment:
         risks = [*plan.risks, *self._list_hidden_files(plan, target, states)]
         refused = [risk for risk in risks if not self._force or (selected and risk.service not in selected)]
         if refused:
-            services = " ".join(sorted({risk.service for risk in refused}))
-            raise LocalError(
-                f"{'; '.join(dict.fromkeys(risk.message for risk in refused))}. Nothing was changed; copy the data if "
-                f"it is needed, and add --force {services}"
-            )
+            raise LocalError(data_guard.describe_refusal(refused))
         for risk in risks:
             click.echo(f"forced: {risk.message}")
 
@@ -190,8 +188,12 @@ class Deployment:
                     )
 
     def _print(self, plan: Plan, target: Target, states: States) -> None:
+        described = [(move.host, Mover(move, self._hosts, states).describe()) for move in plan.moves]
+        for service in sorted(set(target.intent.moved).difference(*(move.successors for move in plan.moves))):
+            click.echo(f"{service} has no data to move")
         for name, host in self._hosts.items():
-            lines = [change.describe(service) for (other, service), change in plan.changes.items() if other == name]
+            lines = [line for other, line in described if other == name]
+            lines += [change.describe(service) for (other, service), change in plan.changes.items() if other == name]
             for step in plan.preparation:
                 if isinstance(step, Pull) and step.host == name:
                     lines += sorted({f"pull {plan.releases[name].image_of(service)}" for service in step.services})
@@ -241,23 +243,41 @@ class Deployment:
         if any(isinstance(step, Pull) for step in plan.preparation):
             states = self._read_again(states)
             plan = self._revise_after_pull(plan, target, states)
+        states = moves.predict_states(states, plan.moves)
         involved = self._list_involved(plan, states)
         # A host without a record counts as rebuilt, so it needs one before any copy has an approved place of it.
         self._write_records(plan, states, plan.places, [name for name in involved if not states[name].record.host])
-        approved = {name: {*own, *plan.new_places.get(name, ())} for name, own in plan.places.items()}
-        records = self._write_records(plan, states, approved, involved)
+        records = self._write_records(plan, states, _approve(plan.places, plan), involved)
         try:
-            self._run_steps(plan.rollout, plan, target, states)
+            self._run_steps(plan.rollout, plan, target, states, records)
         except EnvironmentFailure as exc:
             with suppress(EnvironmentFailure):  # the next deployment finds the same evidence on the hosts
                 self._record_failure(states, records)
             can_return = plan.number is not None and any(record.current is not None for record in records.values())
             hint = "; `weave compose rollback` returns all hosts to the previous release" if can_return else ""
+            if plan.moves:
+                hint = "; no data is lost, and repeating the command continues the move"
             raise EnvironmentFailure(f"{str(exc).rstrip('.')}. The deployment has stopped{hint}") from exc
         self._commit(plan, states, records)
 
-    def _run_steps(self, steps: Iterable[Step], plan: Plan, target: Target, states: States) -> None:
-        Executor(plan, self._hosts, states, target.copies, self._project.services).run(steps)
+    def _run_steps(
+        self,
+        steps: Iterable[Step],
+        plan: Plan,
+        target: Target,
+        states: States,
+        records: Mapping[str, Record] = frozendict(),
+    ) -> None:
+        record_move = partial(self._record_move, plan, states, records)
+        Executor(plan, self._hosts, states, target.copies, self._project.services).run(steps, record_move)
+
+    def _record_move(self, plan: Plan, states: States, records: Mapping[str, Record], move: Move) -> None:
+        """Transfer the places. The origin's record comes first, because it voids that host's `started.json`."""
+        located = places.locate(self._registry, self._observe(states, records))
+        self._registry = places.revise(self._registry, _approve(moves.transfer_places(located, [move]), plan))
+        for name in sorted(records, key=lambda name: name != move.origin):
+            self._hosts[name].write_record(replace(records[name], registry=self._registry), states[name])
+        self._local.save(self._registry)
 
     def _revise_after_pull(self, old: Plan, target: Target, states: States) -> Plan:
         """Plan again, because a tag may have moved, and a new image may declare other volumes."""
@@ -298,10 +318,12 @@ class Deployment:
     def _commit(self, plan: Plan, states: States, records: Mapping[str, Record]) -> None:
         after = self._observe(states, records)
         located = places.locate(self._registry, after)
-        self._save_registry(places.retire(located, after, plan.placement, plan.new_places))
+        kept = places.retire(located, after, plan.placement, plan.new_places)
+        self._save_registry(kept)
         for name, record in records.items():
             state = after[name]
-            committed = commit_record(plan, state, replace(record, registry=self._registry))
+            retired = places.list_retired([*record.moved, *(place.source for place in located[name])], kept[name])
+            committed = commit_record(plan, state, replace(record, registry=self._registry, moved=retired))
             self._hosts[name].write_record(committed, state, _list_needed_files(plan.releases[name], committed, state))
         checker = next((self._hosts[name] for name in records if plan.releases[name].active), None)
         containers = [container for state in after.values() for container in state.containers]
@@ -321,6 +343,10 @@ def explain_unreachable(error: EnvironmentFailure) -> EnvironmentFailure:
     return EnvironmentFailure(
         f"{str(error).rstrip('.')}. Nothing was changed; to leave a host out, add --skip-host HOST"
     )
+
+
+def _approve(located: places.Places, plan: Plan) -> places.Places:
+    return {name: {*own, *plan.new_places.get(name, ())} for name, own in located.items()}
 
 
 def _list_needed_files(release: Release, record: Record, state: HostState) -> list[str]:

@@ -1,8 +1,9 @@
 """Run the steps of a plan on locked hosts. The plan has made all decisions, including what a failure restores."""
 
 import json
+import signal
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import assert_never
 
 from weave.cli.progress import show_progress
@@ -10,6 +11,8 @@ from weave.cli.remote.compose import health
 from weave.cli.remote.compose.copies import Entry, pack
 from weave.cli.remote.compose.health import Goal
 from weave.cli.remote.compose.host import ProjectHost, format_model
+from weave.cli.remote.compose.mover import Mover
+from weave.cli.remote.compose.moves import Move
 from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Pull, Remove, Start, Step, Upload
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.state import HostState
@@ -39,8 +42,17 @@ class Executor:
         self._copies = copies
         self._definitions = definitions
 
-    def run(self, steps: Iterable[Step]) -> None:
-        """Run the steps in order; raise `EnvironmentFailure` at the first that fails."""
+    def run(self, steps: Iterable[Step], record_move: Callable[[Move], None]) -> None:
+        """Run the steps in order; raise `EnvironmentFailure` at the first that fails.
+
+        `record_move` makes the copy of a move the valid one.
+        """
+        try:
+            self._run(steps, record_move)
+        finally:
+            _allow_interrupt()
+
+    def _run(self, steps: Iterable[Step], record_move: Callable[[Move], None]) -> None:
         for step in steps:
             host = self._hosts[step.host]
             match step:
@@ -51,8 +63,11 @@ class Executor:
                 case CreateNetwork():
                     host.create_network(step.arguments)
                 case Remove():
-                    is_vacated = not self._plan.releases[step.host].services
-                    host.remove(self._define(step.host, step.services), removes_networks=is_vacated)
+                    if step.precedes_start:
+                        _defer_interrupt()
+                    self._remove(step.host, step.services)
+                case Move():
+                    self._move(step, record_move)
                 case Await():
                     self._await(step.host, step.goals)
                 case Start():
@@ -82,6 +97,22 @@ class Executor:
         for _, release in sorted(state.releases.items()):
             definitions |= release.services
         return {name: definitions.get(name, {}) for name in services}
+
+    def _remove(self, host: str, services: Collection[str]) -> None:
+        is_vacated = not self._plan.releases[host].services
+        self._hosts[host].remove(self._define(host, services), removes_networks=is_vacated)
+
+    def _move(self, move: Move, record_move: Callable[[Move], None]) -> None:
+        _allow_interrupt()
+        mover = Mover(move, self._hosts, self._states)
+        stopped = self._define(move.origin, mover.old_services) if mover.old_services else {}
+        mover.copy(self._plan.releases[move.host], stopped)
+        if move.origin:
+            _defer_interrupt()
+            if stopped:
+                self._remove(move.origin, stopped)
+            record_move(move)
+            mover.explain_retired()
 
     def _start_or_restore(self, step: Start) -> None:
         state = self._states[step.host]
@@ -114,6 +145,7 @@ class Executor:
         return f"{step.host} runs the previous release of {names} again"
 
     def _await(self, name: str, goals: Mapping[str, Goal]) -> None:
+        _allow_interrupt()
         host = self._hosts[name]
         restarts = {container.id: container.restarts for container in self._states[name].containers}
         begin = time.monotonic()
@@ -146,3 +178,12 @@ class Executor:
         for service in sorted(absent):
             if self._plan.releases[host].scale_of(service):
                 raise EnvironmentFailure(f"{host}: {service} has no container")
+
+
+def _defer_interrupt() -> None:
+    """Hold Ctrl-C back from weave and its ssh commands, while a service has left one host and not reached the next."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+
+
+def _allow_interrupt() -> None:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])

@@ -34,6 +34,7 @@ from weave.cli.remote.compose.state import (
     parse_container,
     parse_record,
 )
+from weave.cli.remote.compose.storage import Disk
 from weave.cli.remote.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
 
@@ -177,6 +178,7 @@ _REMOVE = """
 is_last=$1; shift; remove "$@"
 [ -z "$is_last" ] || docker network prune --force --filter "label=com.docker.compose.project=$name" >/dev/null
 """
+_STOP = 'compose - stop -- "$@"'
 _START = """
 file=$directory/.weave/releases/$1/compose.json; updated=$2; recreated=$3; removed=$4; jobs=$5; has_new_network=$6
 shift 6; remove $removed
@@ -216,6 +218,7 @@ class ProjectHost:
 
     def __init__(self, ssh: Host, project_name: str) -> None:
         self.ssh = ssh
+        self.data = Disk(ssh, self._perform, project_name)
         self.first_check: CheckReport | None = None
         """The result of the `weave check` that `read_state` has run."""
         self._name = project_name
@@ -312,6 +315,14 @@ class ProjectHost:
         """Stop and remove some services. Their definitions supply the hooks and the order."""
         arguments = ("1" * removes_networks, *services)
         self._perform(f"stop {', '.join(services)}", _REMOVE, *arguments, stdin=_format_hooks(services))
+
+    def stop(self, services: Mapping[str, Model]) -> None:
+        """Stop some services, and keep their containers."""
+        self._perform(f"stop {', '.join(services)}", _STOP, *services, stdin=_format_hooks(services))
+
+    def restart(self, services: Collection[str], container_ids: Collection[str]) -> None:
+        """Start the stopped containers of some services."""
+        self._perform(f"start {', '.join(services)} again", 'docker start "$@"', *container_ids)
 
     def write_record(self, record: Record, state: HostState, kept: Collection[str] | None = None) -> None:
         """Replace the record. With `kept`, remove all other releases and copies."""

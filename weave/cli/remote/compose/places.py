@@ -6,14 +6,16 @@ machine keep a copy, so that it outlasts `down` and the loss of a host. A place 
     (none) --a deployment begins--> APPROVED --a container has started--> STARTED --started elsewhere--> (none)
                                        |  '--the host shows that none has--> (none)
                                        '------the host has no record------> LOST <--the same-- STARTED
+
+The files that a service leaves behind on a host are a *retired copy*, which that host's own record lists.
 """
 
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 
-from weave.cli.remote.compose.release import Release
-from weave.cli.remote.compose.state import MISSING, HostPlaces, HostState, Place, Registry, Status
+from weave.cli.remote.compose.release import Release, is_path
+from weave.cli.remote.compose.state import EMPTY, MISSING, HostPlaces, HostState, Place, Registry, Status
 
 _ANONYMOUS_VOLUME = re.compile("[0-9a-f]{64}")
 
@@ -24,6 +26,38 @@ Places = Mapping[str, Collection[Place]]
 def is_anonymous(source: str) -> bool:
     """Return whether a source is a volume that Docker has named."""
     return bool(_ANONYMOUS_VOLUME.fullmatch(source))
+
+
+def is_movable(source: str) -> bool:
+    """Return whether a source is a volume, or a path below the project's directory."""
+    return source.startswith("./") if is_path(source) else bool(source)
+
+
+def contains(outer: str, inner: str) -> bool:
+    """Return whether a normalized path or volume is another one, or has it as a part."""
+    return bool(outer) and f"{inner}/".startswith(f"{outer}/")
+
+
+def is_within(source: str, others: Iterable[str]) -> bool:
+    """Return whether one of some sources contains a source."""
+    return any(contains(other, source) for other in others)
+
+
+def overlaps_any(source: str, others: Iterable[str]) -> bool:
+    """Return whether a source shares files with one of some sources."""
+    return any(contains(source, other) or contains(other, source) for other in others)
+
+
+def is_gone(place: Place, state: HostState) -> bool:
+    """Return whether a host no longer has the data of a place."""
+    content = state.content_of(place.source)
+    return content == MISSING or (content == EMPTY and place.status is Status.LOST)
+
+
+def list_retired(sources: Iterable[str], places: Collection[Place]) -> list[str]:
+    """Return those of a host's former sources in which no service has its data now."""
+    used = {place.source for place in places}
+    return sorted(source for source in set(sources) - used if is_movable(source) and not overlaps_any(source, used))
 
 
 def merge(registries: Iterable[Registry]) -> Registry:

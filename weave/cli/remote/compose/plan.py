@@ -11,10 +11,11 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.api.networks import NetworkReport
-from weave.cli.remote.compose import data_guard, places, preconditions
+from weave.cli.remote.compose import data_guard, moves, places, preconditions
 from weave.cli.remote.compose.data_guard import Guard, Risk
 from weave.cli.remote.compose.health import Goal
 from weave.cli.remote.compose.host_file import LocalPath
+from weave.cli.remote.compose.moves import Move
 from weave.cli.remote.compose.places import Places
 from weave.cli.remote.compose.project import Model, add_dependencies
 from weave.cli.remote.compose.release import Release, as_path
@@ -43,6 +44,10 @@ class Intent:
     """The services whose containers are left alone."""
     local_paths: Mapping[str, LocalPath] = field(default_factory=dict)
     known_networks: Sequence[NetworkReport] = ()
+    moved: Sequence[str] = ()
+    """The services whose data follows them to their hosts."""
+    unreachable: Collection[str] = ()
+    """The hosts without services that are skipped because they are off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,8 @@ class Remove:
 
     host: str
     services: tuple[str, ...]
+    precedes_start: bool = False
+    """The services are down until the next step starts them on another host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +109,7 @@ class Start:
     """Services that must then be recreated, because they share a namespace with a restored service."""
 
 
-type Step = Upload | Pull | CreateNetwork | Remove | Await | Start
+type Step = Upload | Pull | CreateNetwork | Remove | Move | Await | Start
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +145,11 @@ class Plan:
     places: Places
     """Where the data is before the rollout."""
     new_places: Places
+
+    @property
+    def moves(self) -> list[Move]:
+        """Return the steps that move data."""
+        return [step for step in self.rollout if isinstance(step, Move)]
 
 
 def make_plan(intent: Intent, states: Mapping[str, HostState], registry: Registry) -> Plan:
@@ -178,7 +190,15 @@ def begin_record(plan: Plan, host: str, state: HostState, registry: Registry) ->
     """Return a host's record during the rollout, and after its failure."""
     record = state.record
     pending = record.pending if plan.number in (None, record.current) else plan.number
-    return replace(record, host=host, registry=registry, pending=pending, files=data_guard.list_deployed_files(state))
+    moved = {source for move in plan.moves if host in (move.host, move.origin) for source in move.outermost}
+    return replace(
+        record,
+        host=host,
+        registry=registry,
+        pending=pending,
+        files=data_guard.list_deployed_files(state),
+        moved=sorted(moved.union(record.moved)),
+    )
 
 
 def commit_record(plan: Plan, state: HostState, record: Record) -> Record:
@@ -209,8 +229,8 @@ def commit_record(plan: Plan, state: HostState, record: Record) -> Record:
 class _Planner:
     def __init__(self, intent: Intent, states: Mapping[str, HostState], registry: Registry) -> None:
         self._intent = intent
-        self._states = states
-        self._places = places.locate(registry, states)
+        self._located = places.locate(registry, states)
+        preconditions.require_unused(intent.unreachable, states, self._located)
         self._dependencies = {
             name: release.facts[name]["depends_on"] for release in intent.releases.values() for name in release.active
         }
@@ -221,7 +241,16 @@ class _Planner:
             if _GOALS.get(edge["condition"]) is Goal.COMPLETED
         }
         self._scope = add_dependencies(intent.selected, self._dependencies)
-        self._releases = self._complete_releases()
+        releases = {
+            host: states[host].current.with_services_of(desired, self._scope) if self._scope else desired
+            for host, desired in intent.releases.items()
+        }
+        self._placement = {**intent.skipped, **{host: release.services for host, release in releases.items()}}
+        finder = moves.Finder(releases, states, self._located, self._placement)
+        self._moves = finder.list_moves(intent.moved, intent.local_paths)
+        self._states = moves.predict_states(states, self._moves)
+        self._places = moves.transfer_places(self._located, self._moves)
+        self._releases = self._complete_releases(releases)
         self._units = [
             (host, name) for host, release in self._releases.items() for name in release.active if self._concerns(name)
         ]
@@ -229,8 +258,7 @@ class _Planner:
         self._departed = {host: self._list_departed(host) for host in states}
 
     def plan(self) -> Plan:
-        placement = {**self._intent.skipped, **{host: release.services for host, release in self._releases.items()}}
-        guard = Guard(self._releases, self._states, self._places, placement)
+        guard = Guard(self._releases, self._states, self._places, self._placement)
         started = [unit for unit, change in self._changes.items() if change != _KEEP]
         risks: list[Risk] = []
         new_places: dict[str, set[Place]] = {host: set() for host in self._states}
@@ -247,24 +275,23 @@ class _Planner:
         return Plan(
             number=number,
             releases=self._releases,
-            placement=placement,
+            placement=self._placement,
             changes=self._changes | removals,
             preparation=list(self._prepare(number)),
             rollout=list(self._roll_out(started)),
             risks=list(dict.fromkeys(risks)),
-            places=self._places,
+            places=self._located,
             new_places=new_places,
         )
 
     def _concerns(self, service: str) -> bool:
         return not self._scope or service in self._scope
 
-    def _complete_releases(self) -> dict[str, Release]:
-        releases = {}
-        for host, desired in self._intent.releases.items():
-            state = self._states[host]
-            release = state.current.with_services_of(desired, self._scope) if self._scope else desired
-            releases[host] = places.attach_anonymous_volumes(release, self._places[host], state)
+    def _complete_releases(self, scoped: Mapping[str, Release]) -> dict[str, Release]:
+        releases = {
+            host: places.attach_anonymous_volumes(release, self._places[host], self._states[host])
+            for host, release in scoped.items()
+        }
         hosts = {host for host, release in releases.items() if release.services}
         hosts.update(host for host, services in self._intent.skipped.items() if services)
         return {host: replace(release, hosts=tuple(sorted(hosts))) for host, release in releases.items()}
@@ -393,6 +420,7 @@ class _Planner:
 
     def _roll_out(self, started: Collection[Unit]) -> Iterator[Step]:
         departed = {host: list(names) for host, names in self._departed.items()}
+        pending_moves = list(self._moves)
         for wave in self._list_waves(self._units):
             host = wave[0][0]
             if kept := [name for _, name in wave if self._changes.get((host, name)) == _KEEP]:
@@ -401,11 +429,17 @@ class _Planner:
             if not names:
                 continue
             yield from self._await_dependencies(host, names)
+            removed = [] if self._jobs.issuperset(names) else [n for n in departed[host] if self._may_conflict(host, n)]
+            for move in [move for move in pending_moves if move.is_due(host, names, removed)]:
+                pending_moves.remove(move)
+                if move.origin in departed:
+                    departed[move.origin] = [name for name in departed[move.origin] if name not in move.services]
+                yield move
             for old_host, old_names in departed.items():  # a service that moves with its data never runs twice
                 if moved := [name for name in names if name in old_names and self._has_data(old_host, name)]:
                     departed[old_host] = [name for name in old_names if name not in moved]
-                    yield Remove(old_host, tuple(moved))
-            removed = [] if self._jobs.issuperset(names) else [n for n in departed[host] if self._may_conflict(host, n)]
+                    yield Remove(old_host, tuple(moved), precedes_start=True)
+            removed = [name for name in removed if name in departed[host]]
             departed[host] = [name for name in departed[host] if name not in removed]
             yield self._start(host, names, removed)
         for host in self._releases:

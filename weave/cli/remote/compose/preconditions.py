@@ -6,6 +6,7 @@ from itertools import product
 from weave.api.networks import NetworkReport
 from weave.api.workloads import endpoints_with_workloads
 from weave.cli.remote.compose.host_file import LocalPath, list_file_uses, list_resources
+from weave.cli.remote.compose.places import Places
 from weave.cli.remote.compose.project import Model, Project
 from weave.cli.remote.compose.release import Release, as_path, is_copy
 from weave.cli.remote.compose.state import MISSING, HostState
@@ -32,6 +33,21 @@ def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) 
             f"as in `{names[0][1:-1]}: []` to stop the project there. If that host has failed permanently, "
             "remove it with `weave rmpeer`. If that is an unrelated project, rename this one"
         )
+
+
+def require_unused(unreachable: Collection[str], states: Mapping[str, HostState], places: Places) -> None:
+    """Raise `LocalError` unless an earlier deployment has seen these hosts without data, and left them no service."""
+    releases = [
+        state.get_release(number)
+        for state in states.values()
+        for number in (state.record.current, state.record.pending)
+    ]
+    for host in unreachable:
+        if host not in places or places[host] or any(host in release.hosts for release in releases):
+            raise LocalError(
+                f"{host} is unreachable, and may have containers or data of the project. Nothing was changed; "
+                f"to leave it out, add --skip-host {host}"
+            )
 
 
 def require_connected_services(project: Project, host: str, state: HostState) -> None:

@@ -82,6 +82,8 @@ class Record:
     """The SHA-256 of the operator's version of each writable file, as last deployed."""
     attributes: Mapping[str, Attributes] = field(default_factory=dict)
     """The attributes of the copies that `down` has removed."""
+    moved: Sequence[str] = ()
+    """The sources that a move has left or filled. Each is a retired copy while the registry has no place in it."""
 
 
 @dataclass(frozen=True, slots=True)
