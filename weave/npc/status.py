@@ -3,7 +3,7 @@
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
                               /policy/matching?labels=&empty= · /policy/closed?address=&ports= · /policy/subjects ·
-                              /metrics · POST /policy/reload?files= · POST /policy/missed
+                              /policy/listing · /metrics · POST /policy/reload?files= · POST /policy/missed
     TCP, read-only            GET /metrics · /ready · /live
 
 `/policy/state` lets a client evaluate policies itself: the key `manifests` lists the original policies, and the pods
@@ -40,6 +40,7 @@ from weave.npc.explain.bypasses import find_bypassed_denials, find_namespace_esc
 from weave.npc.explain.closed_ports import Ports, find_closed_ports
 from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.label_matches import list_policies_matching_labels
+from weave.npc.explain.listing import build_listing
 from weave.npc.explain.named_peers import find_denied_named_clients
 from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
 from weave.npc.placement import PodSource
@@ -144,6 +145,7 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
         routes=[
             Route("/policy/status", _json_handler(partial(_get_status, controller))),
             Route("/policy/state", _json_handler(partial(_get_cluster_snapshot, controller))),
+            Route("/policy/listing", _json_handler(partial(_get_listing, controller))),
             Route("/policy/kernel", _json_handler(partial(_trace_loaded_rules, controller))),
             Route("/policy/denials", denials),
             Route("/policy/unmatched", _json_handler(partial(_get_unmatched_selectors, controller))),
@@ -387,8 +389,16 @@ def _get_affected_containers(controller: PolicyController, body: bytes, _: Reque
     )
 
 
+def _latest_cluster(controller: PolicyController) -> ClusterSnapshot:
+    return controller.policies if controller.compiler_input is None else controller.compiler_input.cluster
+
+
+def _get_listing(controller: PolicyController, _: Request) -> object:
+    return build_listing(_latest_cluster(controller), controller.policy_store.raw_manifests)
+
+
 def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
-    cluster = controller.policies if controller.compiler_input is None else controller.compiler_input.cluster
+    cluster = _latest_cluster(controller)
     return {
         "synced": controller.policy_store.is_synced,
         "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],

@@ -165,6 +165,18 @@ def test_status_socket_serves_status_and_is_removed_on_exit(tmp_path: Path) -> N
     assert not path.exists()
 
 
+def test_the_listing_has_the_policies_of_files_and_of_remote_labels(tmp_path: Path) -> None:
+    made = controller(tmp_path)
+    labels = compose("shop/db", encode_policy_labels({ALLOW_LABEL: "web:80"}))
+    db = NetworkEndpoint("m1", "c", (ip_address("10.32.0.1"),), is_local=False, peer_nickname="h2", peer_name="p2")
+    builder = CompilerInputBuilder(PodSource.CONTAINERS)
+    made.compiler_input = builder.build(made.policy_store.snapshot, [replace(db, labels=labels)])
+    [listing] = asking(made, tmp_path / "npc.sock", {"words": ["policy", "listing"]})
+    assert [manifest["kind"] for manifest in listing["manifests"].values()] == ["NetworkPolicy"] * 2
+    assert listing["manifests"]["NetworkPolicy x/odd"]["spec"] == {"podSelector": {}, "what": 1}
+    assert listing["labels"] == [{"name": "shop/label:db", "host": "h2", "labels": {ALLOW_LABEL: "web:80"}}]
+
+
 def test_the_state_can_be_evaluated_elsewhere(tmp_path: Path) -> None:
     made = controller(tmp_path)
     made.compiler_input = None

@@ -4,10 +4,12 @@ import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import click
 import yaml
 
+from weave.api.client import NotRunning
 from weave.api.policy_set import LOCAL_PREFIX, PolicyEditReport
 from weave.cli.common import detect_terminal, print_json, router_client, with_output_options
 from weave.cli.policy.controller import query_npc
@@ -27,9 +29,7 @@ from weave.cli.policy.network_set import (
 from weave.cli.policy.options import namespace_option, npc_socket_path
 from weave.cli.tables import UNLIMITED_SCREEN
 from weave.errors import LocalError, WeaveError
-from weave.npc.policy.label_policies import list_label_policies
-from weave.npc.policy.manifests import could_be_policy
-from weave.npc.source.store import read_object_key
+from weave.npc.explain.listing import build_listing
 
 NETWORK = "network"
 LOCAL = "local"
@@ -155,29 +155,35 @@ def _decode_manifest(text: str) -> object:
 
 def _list_other_policies() -> list[ListedPolicy]:
     try:
-        cluster = fetch_running_snapshot(npc_socket_path())
-        files = list(_list_file_policies())
+        listing = _fetch_listing()
+        files = list(_list_file_policies(listing["manifests"]))
     except WeaveError as exc:
         warn(f"the policies of files and labels are not listed: {exc}")
         return []
     return files + [
-        ListedPolicy("NetworkPolicy", policy.display_name, LABEL, pod.node or "", None, {"labels": dict(labels)})
-        for policy, pod, labels in list_label_policies(cluster)
+        ListedPolicy("NetworkPolicy", row["name"], LABEL, row["host"], None, {"labels": row["labels"]})
+        for row in listing["labels"]
     ]
 
 
-def _list_file_policies() -> Iterator[ListedPolicy]:
+def _fetch_listing() -> Mapping[str, Any]:
+    try:
+        return query_npc(npc_socket_path(), "listing")
+    except NotRunning:
+        return build_listing(fetch_running_snapshot(npc_socket_path()), {})
+
+
+def _list_file_policies(manifests: Mapping[str, object]) -> Iterator[ListedPolicy]:
     """Yield the policies that `weave-npc` enforces from files. A rejected file's policies have no path and no time."""
-    if not (status := fetch_npc_status(npc_socket_path())):
+    if not manifests:
         return
     host = router_client().report()["Router"]["NickName"]
-    files = read_policy_files(find_policy_directory(status))
-    places = {key: (int(path.stat().st_mtime), str(path)) for path, contents in files for key in contents.objects}
-    manifests = query_npc(npc_socket_path(), "state").get("manifests")
-    for manifest in filter(could_be_policy, manifests if isinstance(manifests, list) else ()):
-        key = read_object_key(manifest)
+    files = read_policy_files(find_policy_directory(fetch_npc_status(npc_socket_path())))
+    places = {str(key): (int(path.stat().st_mtime), str(path)) for path, contents in files for key in contents.objects}
+    for key, manifest in manifests.items():
+        kind, _, name = key.partition(" ")
         edited_at, path = places.get(key, (None, ""))
-        yield ListedPolicy(key.kind, str(key).partition(" ")[2], FILE, host, edited_at, manifest, path)
+        yield ListedPolicy(kind, name, FILE, host, edited_at, manifest, path)
 
 
 def _find_policies(policies: Sequence[ListedPolicy], argument: str, namespace: str) -> list[ListedPolicy]:

@@ -8,7 +8,7 @@ import yaml
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import SHUT, Run
-from tests.unit.cli.controller import PODS
+from tests.unit.cli.controller import PODS, controller
 from weave.cli.policy.manifests import load_snapshot_from_files, parse_manifest_file
 from weave.cli.policy.network_set import plan_set_change
 from weave.npc.policy.model import ClusterSnapshot
@@ -68,6 +68,17 @@ def test_a_file_stays_if_its_rules_add_up_with_another_file(tmp_path: Path, othe
 def test_ls_shows_the_host_and_time_of_the_last_edit(run: Run) -> None:
     row = run("policy", "ls").stdout.splitlines()[1]
     assert row.split() == ["shop/shut", "NetworkPolicy", "network", "h2", "2023-11-14T22:13:20Z"]
+
+
+def test_ls_shows_the_files_and_labels_that_the_controller_lists(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "shut.yaml").write_text(SHUT)
+    listing = {"manifests": {NAME: {}}, "labels": [{"name": "shop/label:db", "host": "h3", "labels": {}}]}
+    with controller(tmp_path / "npc.sock", [listing, {"source": {"directory": str(tmp_path)}}]):
+        rows = json.loads(run("policy", "ls", "--json").stdout)
+    assert [(row["name"], row["source"], row["path"]) for row in rows[1:]] == [
+        ("shop/shut", "file", str(tmp_path / "shut.yaml")),
+        ("shop/label:db", "label", ""),
+    ]
 
 
 @pytest.mark.parametrize("arguments", [(), ("shop/shut",), ("shut", "-n", "shop"), ("NetworkPolicy/shop/shut",)])
