@@ -32,6 +32,7 @@ from weave.npc.placement import PodSource
 from weave.npc.source.store import PolicySource
 from weave.npc.wipe import remove_unused_controller, resume, wipe
 from weave.system import process
+from weave.system.heap import freeze_loaded_objects
 from weave.system.imports import is_package_replaced
 from weave.system.router_command import start_advice
 from weave.system.sockets import is_socket_listening
@@ -64,7 +65,7 @@ def tune_gc() -> None:
 
     With the default thresholds, the collector took a third of the time to compile ten thousand pods.
     """
-    gc.freeze()
+    freeze_loaded_objects()
     gc.set_threshold(*GC_THRESHOLDS)
 
 

@@ -12,6 +12,7 @@ import trio
 
 from weave.errors import WeaveError
 from weave.logs import add_syslog_priority, is_journal
+from weave.system.heap import freeze_loaded_objects
 from weave.system.output import flush_stdout
 
 INTERRUPTED = 128 + signal.SIGINT
@@ -58,7 +59,7 @@ def defer_gc() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*usual)
-    gc.freeze()
+    freeze_loaded_objects()
 
 
 async def handle_stop_signals(

@@ -19,6 +19,19 @@ del buffers[:-1]
 gc.collect()
 print(before - resident_kib())
 """
+PRINT_ANNOTATIONS = """
+from weave.api import http1
+from weave.system import heap
+
+def foreign(size: int): ...
+
+heap.freeze_loaded_objects()
+print(*(len(annotated.__annotations__) for annotated in (http1.request_path, http1.HttpResponse, foreign)))
+"""
+
+
+def test_only_the_functions_of_weave_lose_their_annotations() -> None:
+    assert subprocess.check_output([sys.executable, "-c", PRINT_ANNOTATIONS], text=True) == "0 3 1\n"
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the machine lacks glibc")

@@ -15,6 +15,7 @@ from types import FrameType
 from weave.errors import WeaveError
 from weave.logs import configure
 from weave.model.addresses import parse_address
+from weave.system.heap import freeze_loaded_objects
 from weave.system.imports import guard_imports, use_built_in_hashes
 
 PRIORITY = -10
@@ -48,7 +49,7 @@ def main() -> int:
         )
         raise_cpu_priority(os.getpid())
         gc.collect()
-        gc.freeze()
+        freeze_loaded_objects()
         process.run()
     except WeaveError as exc:
         sys.stderr.write(f"weave-sleeve: {exc}\n")
