@@ -83,8 +83,8 @@ GROUPS = {
     },
 }
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
-COMMON_COMMANDS = ("status", "ps", "check", "logs", "ui", "install", "invite", "join", "sites", "policy")
-"""The commands in `weave --help`, which must fit a screen of 24 lines."""
+COMMON_COMMANDS = ("provision", "compose", "status", "ps", "check", "logs", "ui", "sites", "policy", "notify")
+"""The commands of a user's first week. `weave --help` lists them, and must fit a screen of 24 lines."""
 _LISTS_ALL = "weave.lists_all_commands"
 """The key in the context's metadata that `weave help --all` sets."""
 OLDER_SPELLINGS = {

@@ -380,6 +380,19 @@ def test_root_help_lists_every_command_that_is_there(run: Run) -> None:
     assert {"launch", "status", "attach"} <= set(there)
 
 
+def test_the_short_help_has_the_commands_of_the_first_week_and_fits_a_screen(run: Run) -> None:
+    lines = run("--help").stdout.splitlines()
+    assert {"provision", "compose", "status", "check", "notify"} <= {line.split()[0] for line in lines if line}
+    assert len(lines) <= 24
+
+
+@pytest.mark.parametrize("name", ["status"])
+def test_a_machine_without_a_router_points_to_a_host(name: str, run: Run, tmp_path: Path) -> None:
+    result = run("--socket", str(tmp_path / "missing.sock"), name)
+    assert result.exit_code == 1
+    assert f"`ssh -t HOST sudo weave {name}`" in result.output
+
+
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "router"])
 def test_help_of_every_command_has_an_example(name: str, run: Run) -> None:
     result = run(name, "--help")

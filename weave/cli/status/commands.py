@@ -59,8 +59,11 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
         raise click.UsageError("--watch cannot be combined with JSON output")
     if is_watching:
         _watch_status(part)
-    else:
+        return
+    try:
         print_status(part, as_json=as_json)
+    except NotRunning as exc:
+        raise NotRunning(f"{exc}. To ask another host, run `ssh -t HOST sudo weave status`") from exc
 
 
 def _watch_status(part: str | None) -> None:
