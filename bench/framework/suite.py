@@ -17,7 +17,7 @@ from pathlib import Path
 from bench.framework import machine, results, tables
 from bench.framework.harness import REPOSITORY, CannotMeasure, exclusive, need_root
 from bench.framework.registry import Bench, benches
-from bench.framework.report import Result
+from bench.framework.report import Result, table
 from bench.framework.results import Provenance, Record
 from bench.framework.summary import Run, combine_notes, combine_rows, verdict_series
 
@@ -107,6 +107,8 @@ class Suite:
                 print(f"{bench.name} failed: {exc}", file=sys.stderr, flush=True)
                 failed.add(bench.name)
             else:
+                for line in table(run.get("table", ())):
+                    print(line)
                 self._store(bench, [*self._finished_runs(bench), run])
         return sorted(failed)
 

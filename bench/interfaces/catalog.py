@@ -52,14 +52,14 @@ def _time_commands(lines: tuple[str, ...], network: Network, _is_broken: bool) -
     return network.time(run)
 
 
-def _command(line: str, *, share: float = 2 / 3, reads_health: bool = False, is_published: bool = False) -> Interface:
+def _command(line: str, *, share: float = 1, reads_health: bool = False, is_published: bool = False) -> Interface:
     name = f"`weave {line.format(file='FILE')}`"
     measure = partial(_time_commands, (line,))
     return Interface(name, measure, baseline_share=share, reads_health=reads_health, is_published=is_published)
 
 
 def _command_pair(name: str, change: str, undo: str) -> Interface:
-    return Interface(name, partial(_time_commands, (change, undo)), baseline_share=2 / 3)
+    return Interface(name, partial(_time_commands, (change, undo)))
 
 
 def _time_check(network: Network, is_broken: bool) -> Sample:
@@ -135,14 +135,14 @@ INTERFACES = (
         is_published=True,
     ),
     _command("check web-1 db-2 tcp/80", share=1 / 3, reads_health=True, is_published=True),
-    _command("ping web-1 web-2", share=1),
+    _command("ping web-1 web-2"),
     _command("trace web-1 db-2 tcp/80", reads_health=True),
-    _command("status", reads_health=True, is_published=True),
-    _command("ps", reads_health=True, is_published=True),
-    _command("policy ls", is_published=True),
+    _command("status", share=2 / 3, reads_health=True, is_published=True),
+    _command("ps", share=2 / 3, reads_health=True, is_published=True),
+    _command("policy ls", share=2 / 3, is_published=True),
     _command("service ls", reads_health=True),
     *map(_command, ("--version", "--help", "version", "ps --all", "peers", "report", "ui --no-browser", "flows")),
-    *map(_command, ("dns ls", "dns lookup db-2", "network ls", "sites", "egress ls", "notify ls", "invitations")),
+    *map(_command, ("dns ls", "dns lookup db-2", "network ls", "sites", "egress ls", "notify ls", "invitations ls")),
     *map(_command, ("policy status", "policy get", "policy table", "policy trace web-1 db-2 tcp/80")),
     *map(_command, ("policy diff {file}", "policy try {file}", "policy suggest")),
     _command_pair("`weave attach` and `detach`", "attach --name=spare {spare}", "detach {spare}"),

@@ -8,6 +8,7 @@ the CPU time of the command, plus that of both hosts' daemons.
 """
 
 import argparse
+import random
 import re
 import sys
 import time
@@ -27,7 +28,9 @@ from weave.errors import WeaveError
 
 NAME = "interfaces"
 MEASURED = "each command, the web UI, metrics, CNI, Docker and memory; 40 and 400 containers, healthy and broken"
-GOAL = "commands ≤ 2/3 of release 3.1.0; `weave check` ≤ 1/2, and broken ≤ 2 times healthy; growth ≤ 10"
+GOAL = (
+    "÷ release 3.1.0: ≤ 1; `status`, `ps`, `policy ls` ≤ 2/3; `check` ≤ 1/2, and broken ≤ 2 times healthy; growth ≤ 10"
+)
 PUBLISHES_ROWS = True
 
 BASELINE = "7845a60"
@@ -43,7 +46,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--seed", type=int, default=1, help="generates the workloads, policies and services")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="generates the workloads; random")
     parser.add_argument("--rows", type=re.compile, default="", metavar="REGEX", help="only the matching interfaces")
     parser.add_argument("--sizes", type=int, nargs="+", default=[40, 400], help="containers on both hosts together")
     parser.add_argument("--baseline", default=BASELINE, metavar="COMMIT", help=f"or `{NO_BASELINE}`")
@@ -70,6 +73,7 @@ def measure(args: argparse.Namespace) -> Result:
         }
         sampler = Sampler(networks, args.rounds, args.budget)
         for size in sorted({case.size for case in cases}):
+            print(f"growing to {size} containers", file=sys.stderr, flush=True)
             workloads = generate_workloads(args.seed, size)
             in_parallel(lambda network: network.grow(workloads), networks.values())  # noqa: B023 - called at once
             for is_broken in (False, True):

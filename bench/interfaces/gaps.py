@@ -103,7 +103,7 @@ class GapResult(Result):
         return "\n".join([*table(self.cells), *(f"note: {note}" for note in self.notes), self.last_line()])
 
     def as_json(self) -> dict[str, object]:
-        """Return the result as a JSON object, with the table."""
+        """Return the result as a JSON object, with the table that `bench all` prints."""
         return {**super().as_json(), "table": self.cells}
 
 
@@ -111,10 +111,11 @@ def summarize(name: str, current: Samples, baseline: Samples, baseline_name: str
     """Return the table of all cases, the published rows, and the verdicts on the worst case."""
     comparisons = compare(current, baseline)
     heading = ("interface", "network", CURRENT, "CPU, ms", baseline_name, "CPU, ms", "goal", "gap", "growth")
+    largest = max(case.size for case in current)
     rows = [
         Row.of(case.interface.name, [sample.value for sample in samples], case.interface.unit, side=case.network)
         for case, samples in current.items()
-        if case.interface.is_published
+        if case.interface.is_published and case.size > MINIMAL_SIZE and (case.size == largest or not case.is_broken)
     ]
     worst_gap = max(comparison.gap for comparison in comparisons)
     worst_growth = max(comparison.growth or 0 for comparison in comparisons)

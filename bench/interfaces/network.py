@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import cast
 
-from bench.containers.docker_clusters import CLIENT_HOST, IP_RANGE, SERVER_HOST, WeaveCluster, docker_hosts
+from bench.containers.docker_clusters import CLIENT_HOST, IP_RANGE, SERVER_HOST, WeaveCluster, docker_hosts, in_parallel
 from bench.framework.harness import CannotMeasure
 from bench.interfaces.workloads import CLIENT, SERVER, SERVER_PORT, Workload, build_policy
 from bench.policy.policy_set import apply_policies, wait_until_enforced
@@ -75,9 +75,8 @@ class Network:
         """Add the missing workloads with their policies and services."""
         added = workloads[len(self._workloads) :]
         self._workloads += added
-        for workload in added:
-            for number in HOSTS:
-                self._attach(workload.name, number)
+        for number in HOSTS:
+            in_parallel(partial(self._attach, number), [workload.name for workload in added])
         apply_policies(self.client, [build_policy(workload) for workload in added if workload.port])
         wait_until_enforced(self.client, len(HOSTS))
         for workload in added:
@@ -124,7 +123,7 @@ class Network:
     def _netns(self, workload: str, number: int) -> str:
         return f"{self.cluster.hosts[number].netns}.{workload}"
 
-    def _attach(self, workload: str, number: int) -> None:
+    def _attach(self, number: int, workload: str) -> None:
         netns = self._netns(workload, number)
         kernel.add_namespace(netns)
         body = {

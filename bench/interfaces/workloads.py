@@ -1,7 +1,8 @@
 """Generate the workloads, policies and services of a network from a seed.
 
-Each workload has one container on each of two hosts. Every second workload is a server with a policy, which admits one
-client. Every second server is also the backend of a service. The first client is `web`, and its server is `db`.
+Each workload has one container on each of two hosts. Every second workload is a server with a policy. Half of the
+servers admit one client; the others are the backends of a service, and admit all clients on one port. The first client
+is `web`, and its server is `db`.
 """
 
 import random
@@ -23,7 +24,7 @@ class Workload:
     port: int = 0
     """The port on which a server listens; 0 for a client."""
     client: str = ""
-    """The workload that the server's policy admits."""
+    """The workload that connects to the server."""
     has_service: bool = False
 
 
@@ -43,7 +44,9 @@ def generate_workloads(seed: int, container_count: int) -> list[Workload]:
 
 def build_policy(server: Workload) -> dict[str, Any]:
     """Return the NetworkPolicy of a server."""
-    rule = {"from": [{"podSelector": {"matchLabels": {"app": server.client}}}], "ports": [{"port": server.port}]}
+    rule: dict[str, Any] = {"ports": [{"port": server.port}]}
+    if not server.has_service:
+        rule["from"] = [{"podSelector": {"matchLabels": {"app": server.client}}}]
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
