@@ -1,6 +1,6 @@
-"""The results that the README and the summary of docs/performance.md show.
+"""Select the results that the README and docs/performance.md show. `results.json` has all results.
 
-Each row compares like with like. A cost of the default installation is shown beside the comparable result.
+Each row of the README compares like with like. A cost of the default installation is shown beside the result.
 """
 
 from dataclasses import dataclass
@@ -53,42 +53,35 @@ _README = (
         _SWARM,
     ),
 )
-_FURTHER = (
-    Headline(
-        "idle CPU per host above Docker, unencrypted",
-        "docker-peers",
-        "idle CPU of a host, above plain Docker",
-        _BOTH,
-        _SWARM,
-    ),
-    Headline(
-        "time from `docker run` until another host reaches the container by name, unencrypted",
-        "docker-peers",
-        "`docker run` until another host reaches the container by name",
-        _UNENCRYPTED,
-        _SWARM,
-    ),
-    Headline(
-        "outage of new connections by name after `kill -9` of the daemon on the client's host, unencrypted",
-        "docker-peers",
-        "`kill -9` of the daemon on the client's host: no new connection by name",
-        _UNENCRYPTED,
-        _SWARM,
-    ),
-    Headline(
-        "time to resolve a container's name",
-        "dns",
-        "`getaddrinfo` of a container's name, weave ÷ bridge",
-        "{} of the baseline",
-        "Docker's bridge driver",
-    ),
-    Headline(
-        "connections per second through a service IP",
-        "services",
-        "connections per second to a service IP ÷ to the backend's own IP",
-        "{} of the baseline",
-        "the backend's own IP",
-    ),
-)
-SUMMARIES = {"headlines": _README, "summary": (*_README, *_FURTHER)}
+SUMMARIES = {"headlines": _README}
 """The rows of each summary, by the name of its block."""
+SELECTED_ROWS = {
+    "docker-peers": "(TCP stream|TCP round|`docker run` until|starting|`kill -9` .* client's|PSS|idle)[^÷]*$",
+    "compose": "the four commands",
+    "sleeve": "TCP throughput|CPU time of both",
+    "sleeve-loss": ".* ÷ underlay",
+    "sleeve-small": ".* ÷ the better",
+    "sleeve-fairness": ".* ÷ ",
+    "vxlan": "(stream|round trips): two hosts ÷|stream: .* before 7.3",
+    "dns": "with dnsperf, weave|`getaddrinfo` .* ÷",
+    "services": "connections per second|time to remove",
+    "outside": "downtime of|TCP connections",
+    "npc": "time to|TCP throughput",
+    "http": "latency",
+    "names-policy": "latency",
+    "policy-set": "time until",
+    "flows": "memory|connections per second",
+    "attach": "time for a CNI ADD",
+    "networks": "additional time for a secondary",
+    "idle": "CPU: router with one peer$|disk writes of an idle",
+    "idle-wan": ".* one site",
+    "kube-node": "resident memory of",
+    "start": "time until a new",
+    "mesh-real": "time until all",
+    "mesh-sim": "1,000 simulated",
+    "growth": "time to (attach|restart)",
+    "scale": ".* ÷ with 600, idle",
+    "recovery": "`nft flush|a server's exit|outage (after|while the router)",
+    "clusters": "TCP throughput|outage",
+}
+"""A regular expression for the start of each row that docs/performance.md shows. Other benches show all their rows."""

@@ -7,16 +7,18 @@ results are.
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from bench.framework.harness import REPOSITORY
-from bench.framework.headlines import SUMMARIES, Headline
+from bench.framework.headlines import SELECTED_ROWS, SUMMARIES, Headline
 from bench.framework.report import Row, markdown_table
 from bench.framework.results import Record
 
 README, PERFORMANCE = PAGES = (REPOSITORY / "README.md", REPOSITORY / "docs" / "performance.md")
 BLOCK = re.compile(r"^<!-- bench: ([\w -]+) -->$.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
 SIDE = re.compile(r"\{([^}]*)\}")
+PROVENANCE = "provenance"
+"""The block with the date and the machine of each result."""
 NOT_MEASURED = "not measured"
 README_BENCHES = ("docker-peers", "sleeve", "sleeve-fairness", "dns")
 """The README's comparisons, and the others that need as many runs."""
@@ -32,19 +34,31 @@ def render(text: str, records: Mapping[str, Record]) -> str:
     """Return the text of a page with regenerated blocks."""
 
     def render_block(block: re.Match[str]) -> str:
-        headlines = SUMMARIES.get(block[1])
-        paragraphs = _summary(headlines, records) if headlines else _results(block[1].split(), records)
+        paragraphs = _paragraphs(block[1], records)
         return "\n\n".join([f"<!-- bench: {block[1]} -->", *filter(None, paragraphs), "<!-- end -->"])
 
     return BLOCK.sub(render_block, text)
 
 
+def _paragraphs(block: str, records: Mapping[str, Record]) -> Iterable[str]:
+    if block == PROVENANCE:
+        return [_provenances(records)]
+    if block in SUMMARIES:
+        return _summary(SUMMARIES[block], records)
+    return _results(block.split(), records)
+
+
 def _results(names: Sequence[str], records: Mapping[str, Record]) -> Iterator[str]:
-    for name in filter(records.__contains__, names):
-        record = records[name]
-        yield from map(_table, _group_by_sides([row for row in record.rows if row.side]))
-        yield _table([row for row in record.rows if not row.side])
-        yield _bullets([*_provenances([name], records), *record.notes])
+    """Yield a table for each comparison of sides, one table of all other rows, and the notes."""
+    stored = {name: records[name] for name in names if name in records}
+    cells = []
+    for name, record in stored.items():
+        rows = [row for row in record.rows if re.match(SELECTED_ROWS.get(name, ""), row.what)]
+        yield from (_table(name, group) for group in _group_by_sides([row for row in rows if row.side]))
+        cells += [(row.what.strip(), _cell(row), f"`{name}`") for row in rows if not row.side]
+    if cells:
+        yield "\n".join(markdown_table(("measurement", "result", "bench"), cells))
+    yield _bullets(f"`{name}`: {'; '.join(record.notes)}" for name, record in stored.items() if record.notes)
     if missing := [name for name in names if name not in records]:
         yield f"No published result: {_commands(missing)}."
 
@@ -77,8 +91,8 @@ def _group_by_sides(rows: Sequence[Row]) -> list[list[Row]]:
     return tables
 
 
-def _table(rows: Sequence[Row]) -> str:
-    """Return a table with one column for each side; an empty string if there are no rows."""
+def _table(name: str, rows: Sequence[Row]) -> str:
+    """Return a bench's table with one column for each side."""
     sides = list(dict.fromkeys(row.side for row in rows))
     by_description: dict[str, dict[str, str]] = defaultdict(dict)
     for row in rows:
@@ -86,25 +100,24 @@ def _table(rows: Sequence[Row]) -> str:
     cells = [
         (what.strip(), *(by_side.get(side, NOT_MEASURED) for side in sides)) for what, by_side in by_description.items()
     ]
-    return "\n".join(markdown_table(("measurement", *(side or "result" for side in sides)), cells)) if rows else ""
+    return "\n".join(markdown_table((_commands([name]), *sides), cells))
 
 
 def _cell(row: Row) -> str:
     return f"{row.quantity()} {row.note}".rstrip()
 
 
-def _provenances(names: Sequence[str], records: Mapping[str, Record]) -> list[str]:
+def _provenances(records: Mapping[str, Record]) -> str:
     names_by_text = defaultdict(list)
-    for name in names:
-        runs, provenance = records[name].runs, records[name].provenance
-        count = "1 run" if runs == 1 else f"{runs} runs"
-        names_by_text[f"{count} on {provenance.date}; commit: {provenance.commit}; {provenance.machine}"].append(name)
-    return [f"{_commands(group)}: {text}" for text, group in names_by_text.items()]
+    for name, record in records.items():
+        count = "1 run" if record.runs == 1 else f"{record.runs} runs"
+        names_by_text[f"{record.provenance.date}, {count} on {record.provenance.machine}"].append(f"`{name}`")
+    return _bullets(f"{text}: {', '.join(names)}" for text, names in sorted(names_by_text.items(), reverse=True))
 
 
 def _commands(names: Sequence[str]) -> str:
     return ", ".join(f"`bench {name}`" for name in names)
 
 
-def _bullets(notes: Sequence[str]) -> str:
-    return "\n".join(f"* {note[0].upper()}{note[1:]}." for note in notes)
+def _bullets(lines: Iterable[str]) -> str:
+    return "\n".join(f"* {line}." for line in lines)

@@ -1,7 +1,9 @@
+import re
+
 import pytest
 
 from bench.framework import results, tables
-from bench.framework.headlines import SUMMARIES
+from bench.framework.headlines import SELECTED_ROWS, SUMMARIES
 from bench.framework.registry import benches
 from bench.framework.report import Row
 
@@ -16,7 +18,7 @@ def test_the_published_tables_are_current(page):
 @pytest.mark.slow
 def test_every_bench_has_one_block_and_every_result_has_a_bench():
     names = " ".join(tables.BLOCK.findall(tables.PERFORMANCE.read_text(encoding="utf-8"))).split()
-    assert sorted(names) == sorted([*benches(), "summary"])
+    assert sorted(names) == sorted([*benches(), tables.PROVENANCE])
     assert results.load().keys() <= set(names)
 
 
@@ -25,13 +27,24 @@ def test_every_headline_has_a_stored_result(name):
     assert tables.NOT_MEASURED not in tables.render(f"<!-- bench: {name} -->\n<!-- end -->", results.load())
 
 
+@pytest.mark.parametrize("name", SELECTED_ROWS)
+def test_every_selection_has_a_stored_result(name):
+    assert any(re.match(SELECTED_ROWS[name], row.what) for row in results.load()[name].rows)
+
+
+def test_results_of_one_day_and_machine_share_their_provenance():
+    record = results.Record(results.Provenance("abc", "", "2 cores", "2026-01-01"), 1, [], [])
+    text = tables.render("<!-- bench: provenance -->\n<!-- end -->", {"x": record, "y": record})
+    assert text.split("\n\n")[1] == "* 2026-01-01, 1 run on 2 cores: `x`, `y`."
+
+
 def test_sides_become_columns_and_a_bench_without_a_result_is_only_named():
     rows = [Row("time", 1.0, "s", side="a"), Row("time", 2.0, "s", side="b"), Row("size", 3.0, side="a")]
     record = results.Record(results.Provenance("abc", "", "2 cores", "2026-01-01"), 1, rows, ["cubic"])
     text = tables.render("<!-- bench: x y -->\nold\n<!-- end -->", {"x": record})
     assert text.split("\n\n")[1:-1] == [
-        "| measurement | a | b |\n| --- | --- | --- |\n| time | 1.0 s | 2.0 s |\n| size | 3.0 | not measured |",
-        "* `bench x`: 1 run on 2026-01-01; commit: abc; 2 cores.\n* Cubic.",
+        "| `bench x` | a | b |\n| --- | --- | --- |\n| time | 1.0 s | 2.0 s |\n| size | 3.0 | not measured |",
+        "* `x`: cubic.",
         "No published result: `bench y`.",
     ]
 
@@ -41,6 +54,6 @@ def test_measurements_without_a_common_side_get_separate_tables():
     record = results.Record(results.Provenance("abc", "", "2 cores", "2026-01-01"), 1, rows, [])
     text = tables.render("<!-- bench: x -->\n<!-- end -->", {"x": record})
     assert text.split("\n\n")[1:3] == [
-        "| measurement | a |\n| --- | --- |\n| time | 1.0 s |",
-        "| measurement | b |\n| --- | --- |\n| size | 3.0 |",
+        "| `bench x` | a |\n| --- | --- |\n| time | 1.0 s |",
+        "| `bench x` | b |\n| --- | --- |\n| size | 3.0 |",
     ]
