@@ -297,6 +297,8 @@ class PathChecker:
         if src.is_local:
             return await self._probe_locally(status, src, dst, flow)
         peer, display_name = PeerName(src.overlay_endpoint.peer), src.overlay_endpoint.nickname
+        if not status.is_reachable(peer):
+            return [], [codes.PROBE_ROUTER_UNRESPONSIVE.finding(host=display_name)]
         decoded = messages.TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         request = {**messages.TRACE_REQUEST.to_map(decoded), "o": "path"}
         if dst.virtual_server is not None and dst.virtual_server.is_foreign:

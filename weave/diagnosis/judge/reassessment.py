@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.check import PACKETS
-from weave.api.findings import Finding, FindingType, Qualifier
+from weave.api.findings import Basis, Finding, FindingType, Qualifier
 from weave.api.severity import OK, is_broken, severity_of
 from weave.diagnosis.findings.packets import SIZE
 from weave.diagnosis.judge.causes import merge_findings
@@ -75,9 +75,11 @@ def _has_probe_filter(path: PathCheckResult) -> bool:
 
 
 def unsent_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
-    """Return all findings as warnings if the only error is that a router sent no probes. Its host may still forward."""
+    """Return all findings as warnings if a router sent no probes, and no test found a fault. Its host may forward."""
     errors = [finding for finding in findings if is_broken(finding)]
-    if not errors or any(map(failed_flow_names, paths)) or not all(error.has_code(*UNSENT_PROBES) for error in errors):
+    is_untested = all(codes.basis_of(error) is Basis.NOT_TESTED for error in errors)
+    is_unsent = any(error.has_code(*UNSENT_PROBES) for error in errors)
+    if not (is_unsent and is_untested) or any(map(failed_flow_names, paths)):
         return []
     return [finding.qualified_if(is_broken(finding), Qualifier.ROUTER_SILENT) for finding in findings]
 
