@@ -1,5 +1,6 @@
 """Send probes from a local endpoint or from the LAN interface, and count them along the path on both hosts."""
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -75,6 +76,10 @@ TIMEOUT_S = 1.5
 """The timeout for the reply to a probe. It allows for one retransmitted SYN, as a client program does."""
 LONG_TIMEOUT_S = 3.5
 """The timeout for a TCP probe in a repeated check. It allows for a second retransmitted SYN, or for a long RTT."""
+PING_TIMEOUT_S = 0.2
+"""The timeout for a ping on a path that has just answered TCP within `PROMPT_RTT_S`. Policy often denies ICMP."""
+PROMPT_RTT_S = PING_TIMEOUT_S / 4
+MAX_PROMPT_PATHS = 64
 HEADERS_BYTES = 60
 """The size of an IPv6 header and a TCP header."""
 TCP_OVERHEAD = {4: 52, 6: 72}
@@ -116,6 +121,8 @@ class ContainerProber:
         self._remote_captures = CaptureClient(peers, calls, captures)
         self._reader = reader
         self._capture_server = captures
+        self._prompt_paths = deque[tuple[IPAddress, IPAddress, float]](maxlen=MAX_PROMPT_PATHS)
+        """The source and the destination of the latest TCP probes that were all answered promptly, and the time."""
 
     async def probe(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
@@ -487,10 +494,20 @@ class ContainerProber:
                 stack.enter_context(attempt.socket)
             counter = stack.enter_context(closing(ProbePacketCounter(probe, hop_devices)))
             capture, mtu = await self._remote_captures.start(watched, probe, flow.port) if watched else (None, 0)
+            is_plain_ping = flow.protocol == "icmp" and not padding
             outcomes = await send_probes(
-                attempts, padding, flow, self._probe_log, is_from_host=is_from_host, detects_proxy=detects_proxy
+                attempts,
+                padding,
+                flow,
+                self._probe_log,
+                is_from_host=is_from_host,
+                detects_proxy=detects_proxy,
+                wait_until_lost=partial(self._wait_until_ping_is_lost, probe) if is_plain_ping else trio.sleep_forever,
             )
             here = omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
+        is_prompt = all(outcome.status == ANSWERED and outcome.rtt_s < PROMPT_RTT_S for outcome in outcomes)
+        if flow.protocol == "tcp" and is_prompt:
+            self._prompt_paths.append((probe.source, probe.destination, trio.current_time()))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
         is_refused = {*counter.probe_outcomes.values()} == {REFUSED} and not any(outcome.status for outcome in outcomes)
         if is_reply_filtered or (is_refused and flow.is_explicit_port):
@@ -503,6 +520,15 @@ class ContainerProber:
         )
         other_port = 0 if counter.reply_source_port == flow.port else counter.reply_source_port
         return ProbeOutcomesAndHops(outcomes, [*here, *remote], mtu, target, counter.other_reply_source, other_port)
+
+    async def _wait_until_ping_is_lost(self, ping: ProbeCaptureFilter) -> None:
+        """Return once the RTT of concurrent TCP probes shows that no reply will arrive."""
+        since = trio.current_time() - PING_TIMEOUT_S
+        while True:
+            await trio.sleep(PING_TIMEOUT_S)
+            recent = ((source, destination) for source, destination, at in self._prompt_paths if at >= since)
+            if (ping.source, ping.destination) in recent:
+                return
 
 
 def _explain_external_loss(probes: ProbeResult, src: TraceEndpoint, entry: NatEntry) -> Finding:
@@ -609,19 +635,27 @@ async def send_probes(
     *,
     is_from_host: bool,
     detects_proxy: bool,
+    wait_until_lost: Callable[[], Awaitable[None]] = trio.sleep_forever,
 ) -> list[ProbeOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired.
 
     TPROXY leaves no trace in conntrack. With `detects_proxy`, search this host for the first probe's other socket.
+    If `wait_until_lost` returns, the timeout ends early.
     """
 
-    async def send(attempt: ConnectivityProbe) -> ProbeOutcome:
+    timeout_s = LONG_TIMEOUT_S if flow.uses_long_timeout and flow.protocol == "tcp" else TIMEOUT_S
+    scopes = [trio.move_on_after(timeout_s) for _ in attempts]
+
+    async def end_timeouts() -> None:
+        await wait_until_lost()
+        for scope in scopes:
+            scope.cancel()
+
+    async def send(attempt: ConnectivityProbe, scope: trio.CancelScope) -> ProbeOutcome:
         destination = "" if is_from_host else str(attempt.destination)
         logged = Probe(flow.probe_protocol, attempt.source_port_or_echo_id, destination, flow.port)
         probe_log.add(logged, trio.current_time())
-        with trio.move_on_after(
-            LONG_TIMEOUT_S if flow.uses_long_timeout and flow.protocol == "tcp" else TIMEOUT_S
-        ) as scope:
+        with scope:
             outcome = await attempt.send(padding)
         if scope.cancelled_caught:
             return ProbeOutcome(five_tuple=attempt.five_tuple())
@@ -632,7 +666,11 @@ async def send_probes(
             outcome = replace(outcome, is_intercepted=is_intercepted)
         return await attempt.close_and_detect_stall(outcome)
 
-    return await gather(send, attempts)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(end_timeouts)
+        outcomes = await gather(lambda pair: send(*pair), [*zip(attempts, scopes, strict=True)])
+        nursery.cancel_scope.cancel()
+    return outcomes
 
 
 def _summarise_probes(

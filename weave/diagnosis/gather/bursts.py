@@ -87,11 +87,12 @@ class PingBurstSender:
         """Send all probes and return the quality of the path to each target."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive_replies)
+            started_at = trio.current_time()
             for number in range(SMALL):
                 self._send_echo(number, is_large=False)
                 if number % (SMALL // LARGE) == 0:
                     self._send_echo(SMALL + number // (SMALL // LARGE), is_large=True)
-                await trio.sleep(INTERVAL_S)
+                await trio.sleep_until(started_at + (number + 1) * INTERVAL_S)
             for number in range(SMALL + LARGE, SMALL + LARGE + self._back_to_back_probe_count):
                 self._send_echo(number, is_large=True)
             with trio.move_on_after(WAIT_S):
