@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -243,12 +244,25 @@ def test_the_plain_check_tests_docker_s_resolver(code: str, verdict: Verdict, ch
     [
         docker_upstream("192.168.1.20 192.168.1.21"),
         docker_upstream("192.175.48.1", dead="192.175.48.1"),
+        (
+            docker_upstream("host(192.168.1.20)")[0],
+            h2(query_nameserver=nameserver("192.168.1.20", lookup_error="unreachable", is_server_unroutable=True)),
+        ),
         (*docker_upstream("192.168.1.20"), c2(routes={"192.168.1.20": RouteLookup(error="Network is unreachable")})),
     ],
-    ids=["second server", "public server", "internal network"],
+    ids=["second server", "public server", "isolated host", "internal network"],
 )
 def test_an_upstream_that_is_not_needed_or_not_queried_causes_no_finding(changes: Sequence[Change]) -> None:
     assert run_check("", *changes)["Findings"] == []
+
+
+@pytest.mark.parametrize(
+    ("server", "name"), [("192.168.1.20", "localhost."), ("192.175.48.1", "localhost."), ("127.0.0.53", "example.com.")]
+)
+def test_each_upstream_server_gets_one_query(server: str, name: str) -> None:
+    query = Mock(side_effect=nameserver(server))
+    run_check("", docker_upstream(f"host({server})")[0], h2(query_nameserver=query))
+    query.assert_called_once_with(server, [name], 4)
 
 
 def driver_container(network: str | None, server: str, **response: Any) -> tuple[Change, Change]:
