@@ -29,6 +29,7 @@ from weave.diagnosis.trace.path import PING, TracedFlow, parse_flow
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
 from weave.system.concurrency import gather
+from weave.system.shared_readings import invalidate_readings
 
 FLOWS_S = 3.0
 SETTLE_S = (1.5, 4.0)
@@ -99,6 +100,7 @@ class AddressChecker:
                 ):
                     break
                 await trio.sleep(delay_s)
+                invalidate_readings()
                 flow = replace(flow, uses_long_timeout=is_thorough)
                 latest = await check_all()
         if latest is first_attempt:

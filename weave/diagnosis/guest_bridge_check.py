@@ -11,7 +11,6 @@ from weave.diagnosis.firewall import explanation
 from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import forward_hooks
 from weave.diagnosis.status import RouterStatus
-from weave.errors import WeaveError
 from weave.model.addresses import int_to_address
 from weave.net.host.bridges import read_host_bridges
 from weave.nft.foreign.evaluator import FirewallDrop, TracedPacket, find_partial_and_full_drops
@@ -21,14 +20,11 @@ from weave.nft.foreign.ruleset import FirewallRuleset
 
 async def check_guest_bridges(status: RouterStatus) -> list[Finding]:
     """Return a finding for each such bridge of this host. Sends no probes."""
-    try:
-        host = read_host_bridges(status.bridge.name)
-        in_use = sorted(bridge for bridge, port_count in host.guest_port_counts.items() if port_count > 1)
-        if not (in_use and host.filtered_versions and host.weave_needs_filtering):
-            return []
-        rules = await trio.to_thread.run_sync(read_ruleset)
-    except WeaveError as exc:
-        return [codes.HOST_NOT_CHECKED.finding(status.nickname, error=exc)]
+    host = read_host_bridges(status.bridge.name)
+    in_use = sorted(bridge for bridge, port_count in host.guest_port_counts.items() if port_count > 1)
+    if not (in_use and host.filtered_versions and host.weave_needs_filtering):
+        return []
+    rules = await trio.to_thread.run_sync(read_ruleset)
     findings = []
     for bridge in in_use:
         if drops := list(_find_drops(rules, bridge, host.filtered_versions)):

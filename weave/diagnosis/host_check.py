@@ -1,8 +1,9 @@
 """Check this host: gather its state and pass it to `weave.diagnosis.findings`."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from os import getpid
 
 import trio
@@ -10,7 +11,15 @@ import trio
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.config.settings import Settings
-from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, ContainerFacts, HostFacts, SpoofedSource
+from weave.diagnosis.collectors import CollectorBatch
+from weave.diagnosis.facts import (
+    ArpReplies,
+    ComparedHostSettings,
+    HostFacts,
+    ProbeBurstResult,
+    SpoofedSource,
+    TcAndXfrmState,
+)
 from weave.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
@@ -48,10 +57,10 @@ from weave.dns.rtypes import A
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress, ip_address, is_address
 from weave.nft.foreign.reader import read_ruleset
+from weave.nft.foreign.ruleset import FirewallRuleset
 from weave.nft.hooks import PORTS
 from weave.nft.kernel import host_nftables
 from weave.system.concurrency import gather
-from weave.system.readings import CommandTimeout
 
 SLEEP_S = 0.1
 """The sleep interval for measuring the scheduling latency of this process."""
@@ -90,48 +99,36 @@ class HostChecker:
         self._last_spoofed_drop_count = 0
         """The drop counter of the source guard at the last check."""
 
-    async def check_host(self, status: RouterStatus, *, is_initiator: bool) -> list[Finding]:
+    async def check_host(self, status: RouterStatus, batch: CollectorBatch, *, is_initiator: bool) -> list[Finding]:
         """Return the findings about this host and its links.
 
         If the user ran `weave check` on this host (`is_initiator`), this host measures all its links. Otherwise it
         measures only its share of them, so that no link is measured from both ends.
         """
         host = status.nickname
-        findings: list[Finding] = []
-        facts: list[HostFacts] = []
-        spoofed: list[SpoofedSource] = []
-        containers: list[ContainerFacts] = []
+        unmeasured: tuple[RouterStatus, Mapping[str, ProbeBurstResult]] = (status, {})
+        measure = partial(self._link_quality_meter.measure, status, is_initiator=is_initiator)
+        read_tc = _in_thread(read_tc_and_xfrm_state, [*peer_nicknames_by_underlay_ip(status)])
+        links = batch.start("the links", measure, unmeasured)
+        policy = batch.start("the network policies", self._npc_client.list_policy_findings, ())
+        upstream = batch.start("the upstream DNS servers", partial(self._check_upstream, status), ())
+        read_containers = batch.start("the containers", self._kernel_reader.read_all_container_facts, ())
+        spoofed = batch.start("the source guard", self._find_spoofed_sources, ())
+        tc_and_xfrm = batch.start("the tc filters and IPsec policies", read_tc, TcAndXfrmState())
 
-        async def check_host() -> None:
-            try:
-                facts.append(await self._gather_facts_and_repair_drift(status))
-                findings.extend(
-                    replace(warning, host=host) for warning in await self._npc_client.list_policy_findings()
-                )
-                containers.extend(await self._kernel_reader.read_all_container_facts())
-            except WeaveError as exc:
-                findings.append(_not_checked_finding(host, exc))
-            unanswered = self._last_unanswered_query(trio.current_time() - UNANSWERED_QUERY_AGE_S)
-            findings.extend(
-                await check_upstream_servers(host, status.dns, self._last_answered_name())
-                or await check_unanswered_query(host, status.dns, unanswered)
-            )
-
-        async def find_spoofing() -> None:
-            spoofed.extend(await self._find_spoofed_sources())
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(check_host)
-            nursery.start_soon(find_spoofing)
-            status, measured = await self._link_quality_meter.measure(status, is_initiator=is_initiator)
-        findings[:0] = self._evaluate_facts(status, facts[0]) if facts else ()  # with the links' state after the probes
+        facts = await self._collect_facts(status, batch, self._read_network_and_repair_drift)
+        containers = await read_containers()
+        status, measured = await links()
+        findings = self._evaluate_facts(status, facts)  # with the links' state after the probes
+        findings += [replace(warning, host=host) for warning in await policy()]
+        findings += await upstream()
         is_guarded = not self._settings.no_source_guard
         findings += downgrade_unprobed_errors(
             container_findings(host, containers, containers_by_ip(status), mtu=status.bridge.mtu, is_guarded=is_guarded)
         )
         new = [
             source
-            for source in spoofed
+            for source in await spoofed()
             if not is_arp_flux(source, containers)
             and not any(is_spoofed_source_configured(source, container) for container in containers)
         ]
@@ -145,14 +142,16 @@ class HostChecker:
         reported = [
             finding for finding in mesh_findings(status, alive) if is_initiator or finding.category in LOCAL_CATEGORIES
         ]
-        return [*findings, *await _check_tc_and_xfrm(status), *link_findings, *reported]
+        return [*findings, *tc_and_xfrm_findings(host, await tc_and_xfrm()), *link_findings, *reported]
 
-    async def check_settings(self, status: RouterStatus) -> list[Finding]:
+    async def check_settings(self, status: RouterStatus, batch: CollectorBatch) -> list[Finding]:
         """Return the findings about this host's sysctls, firewall and routes. Send no probes, and repair nothing."""
-        try:
-            return self._evaluate_facts(status, await self._gather_facts(status))
-        except WeaveError as exc:
-            return [codes.HOST_NOT_CHECKED.finding(status.nickname, error=exc)]
+        return self._evaluate_facts(status, await self._collect_facts(status, batch, self._read_network))
+
+    async def _check_upstream(self, status: RouterStatus) -> list[Finding]:
+        unanswered = self._last_unanswered_query(trio.current_time() - UNANSWERED_QUERY_AGE_S)
+        findings = await check_upstream_servers(status.nickname, status.dns, self._last_answered_name())
+        return findings or await check_unanswered_query(status.nickname, status.dns, unanswered)
 
     async def _find_spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
@@ -172,35 +171,50 @@ class HostChecker:
         hosts = {name: address for address, name in peer_nicknames_by_underlay_ip(status).items() if name}
         return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
 
-    async def read_compared_settings(self, status: RouterStatus) -> ComparedHostSettings:
-        """Return the settings that must match those of other hosts."""
-        settings = self._settings
-        macs = await trio.to_thread.run_sync(local_underlay_macs, list(peer_nicknames_by_underlay_ip(status)))
-        spare_macs = await trio.to_thread.run_sync(nic_macs)
-        defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
-        domain = "" if settings.no_dns else settings.dns_domain
-        return ComparedHostSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
+    def start_compared_settings(
+        self, status: RouterStatus, batch: CollectorBatch
+    ) -> Callable[[], Awaitable[ComparedHostSettings]]:
+        """Start the collector of the settings that must match those of other hosts."""
+        domain = "" if self._settings.no_dns else self._settings.dns_domain
+        known = ComparedHostSettings(self._settings.vxlan_port, domain, default_route_ip_versions=frozenset(EXTERNAL))
+        return batch.start("the uplinks", _in_thread(_read_uplinks, status, known), known)
 
-    async def _gather_facts_and_repair_drift(self, status: RouterStatus) -> HostFacts:
-        """Read this host's state. If it shows drift that the router can repair, repair it and read the state again."""
-        facts = await self._gather_facts(status)
+    async def _collect_facts(
+        self, status: RouterStatus, batch: CollectorBatch, read_network: Callable[[RouterStatus], Awaitable[HostFacts]]
+    ) -> HostFacts:
+        network = batch.start("the sysctls, routes and bridge ports", partial(read_network, status), None)
+        firewall = batch.start("the firewall", _in_thread(read_ruleset), FirewallRuleset())
+        router = batch.start("the router's process", _in_thread(read_process_facts, getpid()), None)
+        sleeve = batch.start("the sleeve", _in_thread(find_process, str(self._settings.sleeve_socket)), None)
+        disk = batch.start("the disk", _in_thread(read_disk_facts, self._settings.state_dir), None)
+        is_npc_stopped = batch.start("weave-npc", self._npc_client.has_rules_but_is_stopped, fallback=False)
+        started = trio.current_time()
+        await trio.sleep(SLEEP_S)
+        delay_s = trio.current_time() - started - SLEEP_S
+
+        facts, rules = await network(), await firewall()
+        if facts is not None:  # the routes and sysctls decide which packets the firewall must pass
+            facts = replace(facts, host_netns=replace(facts.host_netns, firewall_ruleset=rules))
+        return replace(
+            facts or HostFacts(),
+            router_process=await router(),
+            sleeve_process=await sleeve(),
+            disk=await disk(),
+            router_scheduling_delay_s=delay_s,
+            is_npc_stopped=await is_npc_stopped(),
+        )
+
+    async def _read_network_and_repair_drift(self, status: RouterStatus) -> HostFacts:
+        """Read this host's network. If it shows drift that the router can repair, repair it and read again."""
+        facts = await self._read_network(status)
         if not any(finding.category == REPAIRABLE for finding in self._evaluate_facts(status, facts)):
             return facts
         await self._kernel_reader.repair_datapath()
-        return await self._gather_facts(status)
+        return await self._read_network(status)
 
-    async def _gather_facts(self, status: RouterStatus) -> HostFacts:
-        facts = await trio.to_thread.run_sync(
-            _read_host_facts, self._settings, status.bridge.name, [*_underlay_and_sample_container_ips(status)]
-        )
-        started = trio.current_time()
-        await trio.sleep(SLEEP_S)
-        return replace(
-            facts,
-            router_scheduling_delay_s=trio.current_time() - started - SLEEP_S,
-            is_npc_stopped=await self._npc_client.has_rules_but_is_stopped(),
-            containers_by_bridge_port=self._kernel_reader.container_names_by_veth(),
-        )
+    async def _read_network(self, status: RouterStatus) -> HostFacts:
+        facts = await trio.to_thread.run_sync(_read_network_facts, status)
+        return replace(facts, containers_by_bridge_port=self._kernel_reader.container_names_by_veth())
 
     def _evaluate_facts(self, status: RouterStatus, facts: HostFacts) -> list[Finding]:
         return list(host_findings(status, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
@@ -264,15 +278,22 @@ async def add_upstream_firewall_cause(findings: Iterable[Finding], servers: Sequ
     ]
 
 
-def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
+def _in_thread[T, *Args](read: Callable[[*Args], T], *args: *Args) -> Callable[[], Awaitable[T]]:
+    return lambda: trio.to_thread.run_sync(read, *args)
+
+
+def _read_network_facts(status: RouterStatus) -> HostFacts:
     return HostFacts(
-        kernel.read_host_netns_facts(bridge, external=EXTERNAL[4]),
-        read_process_facts(getpid()),
-        find_process(str(settings.sleeve_socket)),
-        read_disk_facts(settings.state_dir),
-        routes_by_destination=kernel.find_routes(addresses),
+        kernel.read_host_netns_facts(status.bridge.name, external=EXTERNAL[4], reads_rules=False),
+        routes_by_destination=kernel.find_routes(_underlay_and_sample_container_ips(status)),
         mtu_by_device=kernel.device_mtus(),
     )
+
+
+def _read_uplinks(status: RouterStatus, settings: ComparedHostSettings) -> ComparedHostSettings:
+    defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
+    macs = local_underlay_macs(list(peer_nicknames_by_underlay_ip(status)))
+    return replace(settings, underlay_macs=macs, nic_macs=nic_macs(), default_route_ip_versions=defaults)
 
 
 def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddress]:
@@ -292,16 +313,3 @@ def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddre
         if any(address in subnet for subnet in subnets if subnet.version == address.version)
     )
     yield from (address for address, _ in zip(on_link, range(MAX_CONTAINERS), strict=False))
-
-
-async def _check_tc_and_xfrm(status: RouterStatus) -> list[Finding]:
-    try:
-        state = await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_nicknames_by_underlay_ip(status)))
-    except WeaveError as exc:
-        return [_not_checked_finding(status.nickname, exc)]
-    return list(tc_and_xfrm_findings(status.nickname, state))
-
-
-def _not_checked_finding(host: str, error: WeaveError) -> Finding:
-    code = codes.HOST_CHECK_TIMED_OUT if isinstance(error, CommandTimeout) else codes.HOST_NOT_CHECKED
-    return code.finding(host, error=error)

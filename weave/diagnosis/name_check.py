@@ -113,10 +113,11 @@ class NameChecker:
         Skip containers that may not query weave DNS: network policy or subnet isolation may be intended.
         """
         weave_dns = {*map(str, status.bridge.ips), *(status.dns.anycast_server_ips if status.dns else ())}
+        name_by_ip = {record.ip: record.hostname for record in reversed(status.dns_records)}
 
         async def check(endpoint: Endpoint) -> list[Finding] | None:
             src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
-            name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
+            name = name_by_ip.get(str(src.address), "")
             if not name or not any(ip in (src.subnet or ()) for ip in status.bridge.ips):
                 return None
             if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
@@ -131,7 +132,7 @@ class NameChecker:
                 faults = [codes.ADDRESS_NOT_TESTED.finding(status.nickname, target=target, error=exc)]
             return faults if self._reader.is_attached(src) else None
 
-        local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
+        local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.cidrs]
         containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
         faults_by_container = [faults for faults in await gather(check, containers) if faults is not None]
         return escalate_if_dns_down_for_all(faults_by_container)
@@ -307,7 +308,8 @@ def _dns_name_of_endpoint(status: RouterStatus, endpoint: TraceEndpoint) -> str:
     dns = status.dns
     if dns is None:
         return ""
-    registered = [record.hostname.rstrip(".") for record in dns.records if record.ip == str(endpoint.address)]
+    ip = str(endpoint.address)
+    registered = [record.hostname.rstrip(".") for record in dns.records if record.ip == ip]
     if any(
         endpoint.user_argument.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower())
         for name in registered

@@ -25,6 +25,7 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, PeerMustRestartError, RpcChannel, call_all_hosts
 from weave.diagnosis.address_check import FLOWS_S, AddressChecker, Flows
+from weave.diagnosis.collectors import CollectorBatch, CollectorSupervisor
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings
 from weave.diagnosis.findings.absent_containers import absent_container_findings
 from weave.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, mesh_findings, unreachable_hosts
@@ -65,8 +66,12 @@ from weave.wire import Plain, expect_list, expect_str
 
 TIMEOUT_S = 6.0
 """The timeout for other hosts. Most hosts respond within two seconds, but an overloaded host needs longer."""
-EXTRA_TIMEOUT_S = 12.0
+EXTRA_TIMEOUT_S = 14.0
 """The timeout extension for a router that answered the liveness request and may have many containers to check."""
+COLLECT_S = 17.0
+"""The timeout for a host's collectors. With `STOP_S`, it is less than the time for which the initiator waits."""
+COLLECT_SETTINGS_S = 4.0
+"""The same for a request for only the settings, for which the initiator waits `SUSPECTS_S`."""
 SUSPECTS_S = 5.0
 """The timeout for the hosts on a failing path to report their settings."""
 STOP_S = 2.0
@@ -97,9 +102,10 @@ class NetworkChecker:
         calls: RpcChannel,
         status: Callable[[], RouterStatus],
         host_checker: HostChecker,
-        host_checks: Sequence[HostCheck],
-        workload_probes: Sequence[HostCheck],
-        initiator_probes: Sequence[HostCheck],
+        collectors: CollectorSupervisor,
+        host_checks: Mapping[str, HostCheck],
+        workload_probes: Mapping[str, HostCheck],
+        initiator_probes: Mapping[str, HostCheck],
         addresses: AddressChecker,
         flows: Flows,
         components: ComponentRegistry,
@@ -109,7 +115,9 @@ class NetworkChecker:
         self._rpc = calls
         self._cached_status = status
         self._host_checker = host_checker
+        self._collectors = collectors
         self._host_checks = host_checks
+        """The checks by what they examine, such as `the traffic`."""
         self._initiator_probes = initiator_probes
         """The workload probes that only the initiator runs."""
         self._address_checker = addresses
@@ -121,6 +129,10 @@ class NetworkChecker:
 
     async def _inspect_containers(self, host: str) -> list[Finding]:
         return [replace(finding, host=host) for finding in await self._components.inspect_containers()]
+
+    async def _check_settings(self, status: RouterStatus) -> list[Finding]:
+        async with self._collectors.open_batch(status.nickname, COLLECT_SETTINGS_S) as batch:
+            return [*await self._host_checker.check_settings(status, batch), *batch.failures]
 
     async def read_suspects(self, hosts: Collection[str]) -> list[Finding]:
         """Return the findings about the settings of some hosts, and about those hosts that are unreachable."""
@@ -134,7 +146,7 @@ class NetworkChecker:
         async def read(peer: Peer) -> list[Finding]:
             with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the symptoms are reported without a cause
                 if peer.name == status.peer_name:
-                    return await self._host_checker.check_settings(status)
+                    return await self._check_settings(status)
                 body = await self._rpc.call(PeerName(peer.name), {"o": "host", "v": FINDINGS_FORMAT, "s": True})
                 return decode_findings(body, peer.nickname)
             return []
@@ -210,7 +222,7 @@ class NetworkChecker:
         return self._components.check_only_findings()
 
     async def _find_local_problems(
-        self, status: RouterStatus, *, is_initiator: bool, probes_workloads: bool
+        self, status: RouterStatus, batch: CollectorBatch, *, is_initiator: bool, probes_workloads: bool
     ) -> tuple[list[Finding], list[AddressObservations]]:
         """Return this host's findings. The initiator also probes service IPs and VIPs."""
         servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
@@ -228,16 +240,19 @@ class NetworkChecker:
             addresses.extend(probed)
             return untested
 
-        jobs: list[Callable[[], Awaitable[list[Finding]]]] = [
-            partial(self._host_checker.check_host, status, is_initiator=is_initiator),
-            *(partial(check, status) for check in self._host_checks),
-            partial(self._list_runtime_failures, host),
-            probe_addresses,
-        ]
-        jobs += [partial(probe_workloads, probe) for probe in self._workload_probes if probes_workloads]
-        jobs += [partial(probe, status) for probe in self._initiator_probes if probes_workloads and is_initiator]
-        jobs += [partial(self._inspect_containers, host)] if probes_workloads else []
-        checked = [finding for findings in await gather(lambda job: job(), jobs) for finding in findings]
+        jobs: dict[str, Callable[[], Awaitable[list[Finding]]]] = {
+            **{what: partial(check, status) for what, check in self._host_checks.items()},
+            "the container runtime": partial(self._list_runtime_failures, host),
+            "the services": probe_addresses,
+        }
+        if probes_workloads:
+            jobs |= {what: partial(probe_workloads, probe) for what, probe in self._workload_probes.items()}
+            jobs |= {what: partial(probe, status) for what, probe in self._initiator_probes.items() if is_initiator}
+            jobs["the containers' configuration"] = partial(self._inspect_containers, host)
+        started = [batch.start(what, job, ()) for what, job in jobs.items()]
+        checked = await self._host_checker.check_host(status, batch, is_initiator=is_initiator)
+        for findings in started:
+            checked += await findings()
         checked += [
             replace(finding, host=finding.host and host)
             for finding in await self._read_component_findings()
@@ -255,18 +270,23 @@ class NetworkChecker:
         arp_replies: dict[str, ArpReplies] = {}
         host = status.nickname
 
-        async def check_host() -> None:
-            findings, probed = await self._find_local_problems(
-                status, is_initiator=True, probes_workloads=probes_workloads
-            )
-            local.extend(findings)
-            addresses.extend(probed)
-
-        async def check_network() -> None:
-            settings[host] = await self._host_checker.read_compared_settings(status)
-            arp_replies.update(await self._host_checker.arp_scan_hosts(status))
+        async def find_denials() -> list[Finding]:
             with trio.move_on_after(FLOWS_S):
-                local.extend(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
+                return list(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
+            return []
+
+        async def check_host() -> None:
+            async with self._collectors.open_batch(host, COLLECT_S) as batch:
+                compared = self._host_checker.start_compared_settings(status, batch)
+                scan = batch.start("the hosts' ARP replies", partial(self._host_checker.arp_scan_hosts, status), ())
+                denials = batch.start("the denied connections", find_denials, ())
+                findings, probed = await self._find_local_problems(
+                    status, batch, is_initiator=True, probes_workloads=probes_workloads
+                )
+                settings[host] = await compared()
+                arp_replies.update(await scan())
+                local.extend([*await denials(), *findings, *batch.failures])
+                addresses.extend(probed)
 
         reachable = [peer for peer in self._mesh.core.peers() if peer.reachable]
         targets = [peer for peer in reachable if not peer.is_self]
@@ -283,7 +303,6 @@ class NetworkChecker:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
-            nursery.start_soon(check_network)
             replies, missing = await call_all_hosts(
                 {display_names[peer.name]: peer.name for peer in targets if not _is_outdated(peer)},
                 query_host,
@@ -344,12 +363,17 @@ class NetworkChecker:
         """Respond to another router with the findings of this host."""
         status = self._cached_status()
         if request.get("s") is True:
-            return encode_findings([*await self._host_checker.check_settings(status), *status.warnings])
+            return encode_findings([*await self._check_settings(status), *status.warnings])
         probes_workloads = request.get("p") is True
-        findings, _ = await self._find_local_problems(status, is_initiator=False, probes_workloads=probes_workloads)
+        async with self._collectors.open_batch(status.nickname, COLLECT_S) as batch:
+            compared = self._host_checker.start_compared_settings(status, batch)
+            findings, _ = await self._find_local_problems(
+                status, batch, is_initiator=False, probes_workloads=probes_workloads
+            )
+            settings = await compared()
         return {
-            **encode_findings(sort_by_severity(findings), with_untested=probes_workloads),
-            **encode_host_settings(await self._host_checker.read_compared_settings(status)),
+            **encode_findings(sort_by_severity([*findings, *batch.failures]), with_untested=probes_workloads),
+            **encode_host_settings(settings),
         }
 
 

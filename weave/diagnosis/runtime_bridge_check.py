@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import trio
 
-from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.diagnosis.findings.host import EXTERNAL
@@ -18,7 +17,6 @@ from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.errors import WeaveError
 from weave.model.runtime_containers import PublishedPort
 from weave.nft.foreign.reader import read_ruleset
-from weave.system.readings import CommandTimeout
 
 
 class RuntimeBridgeChecker:
@@ -38,12 +36,7 @@ class RuntimeBridgeChecker:
         for interface, source, gateway in routes:
             container = RoutedContainer(interface.bridge, source, gateway, ports.get(interface.container, ()))
             by_bridge.setdefault(interface.bridge, []).append(container)
-        try:
-            findings = await trio.to_thread.run_sync(_read_and_evaluate, by_bridge)
-        except CommandTimeout as exc:
-            return [codes.HOST_CHECK_TIMED_OUT.finding(status.nickname, error=exc)]
-        except WeaveError as exc:
-            return [codes.HOST_NOT_CHECKED.finding(status.nickname, error=exc)]
+        findings = await trio.to_thread.run_sync(_read_and_evaluate, by_bridge)
         return [replace(finding, host=status.nickname) for finding in findings]
 
     async def _list_published_ports(self) -> Mapping[str, Sequence[PublishedPort]]:

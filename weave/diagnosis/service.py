@@ -24,11 +24,12 @@ from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.links.linked_peers import MultiClusterMeshView
-from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, Handler, RpcChannel
+from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, Handler
 from weave.defaults import NPC_SOCKET_NAME
 from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
 from weave.diagnosis.capture import CaptureServer
+from weave.diagnosis.collectors import CheckChannel, CollectorSupervisor
 from weave.diagnosis.connection_check import ConnectionChecker
 from weave.diagnosis.dependencies import observe_dependencies
 from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
@@ -72,6 +73,7 @@ from weave.model.names import PeerName
 from weave.net.datapath import Datapath
 from weave.net.model import DIRECT_DEVICE, DatapathConfig
 from weave.system.recent import CachedResult
+from weave.system.shared_readings import share_readings
 from weave.wire import Plain, WireError
 
 
@@ -106,7 +108,8 @@ class DiagnosisService:
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
         self._published_tracer = PublishedPortTracer(self.tracer, inventory, containers.attachments, foreign_interfaces)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
-        calls = RpcChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
+        self._collectors = CollectorSupervisor()
+        calls = CheckChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
         self._startup_checker = StartupChecker(calls, status, inventory, containers.attached_at_by_mac)
         self._capture_server = CaptureServer(linked, reader, status, tunnels)
         prober = ContainerProber(linked, calls, reader, self._capture_server, components, probe_log)
@@ -133,21 +136,22 @@ class DiagnosisService:
             host_checker=HostChecker(
                 settings, reader, policy, status, is_gateway, last_answered_name, last_unanswered_query
             ),
-            host_checks=(
-                coverage.check,
-                queries.check_local_resolvers,
-                DnsInterceptChecker(reader, containers.attachments).check,
-                paths.traffic_checker.check_local_containers,
-                RuntimeBridgeChecker(reader, inventory).check,
-                check_guest_bridges,
-            ),
-            initiator_probes=(cluster.check_services,),
+            collectors=self._collectors,
+            host_checks={
+                "the coverage of policies": coverage.check,
+                "the containers' DNS": queries.check_local_resolvers,
+                "the DNS process": DnsInterceptChecker(reader, containers.attachments).check,
+                "the containers' traffic": paths.traffic_checker.check_local_containers,
+                "the runtimes' bridges": RuntimeBridgeChecker(reader, inventory).check,
+                "the bridges of VMs": check_guest_bridges,
+            },
+            initiator_probes={"the Kubernetes Services": cluster.check_services},
             addresses=addresses,
-            workload_probes=(
-                DockerResolverChecker(reader, policy, flows).check,
-                cluster.check_pod_network,
-                EgressChecker(mesh, calls, reader, prober, self.tracer).check,
-            ),
+            workload_probes={
+                "Docker's resolver": DockerResolverChecker(reader, policy, flows).check,
+                "the pod network": cluster.check_pod_network,
+                "the egress rules": EgressChecker(mesh, calls, reader, prober, self.tracer).check,
+            },
             flows=flows,
             components=components,
             inventory=inventory,
@@ -200,6 +204,7 @@ class DiagnosisService:
             for calls in self.rpc_channels.values():
                 nursery.start_soon(calls.run)
             nursery.start_soon(self._capture_server.expire_captures)
+            nursery.start_soon(self._collectors.run)
             task_status.started()
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
@@ -225,7 +230,8 @@ class DiagnosisService:
         record: bool = False,
     ) -> CheckReport:
         """Check all hosts, or the path between two endpoints. With `record`, include the observations."""
-        observed = await self._observe(source, destination, port, repair=repair)
+        with share_readings():
+            observed = await self._observe(source, destination, port, repair=repair)
         report = build_report(observed, record=record)
         # The codes of newer routers must not add labels without a limit.
         known = codes.finding_types_by_code()
@@ -237,10 +243,15 @@ class DiagnosisService:
     async def evaluate_network(self) -> Evaluation:
         """Check all hosts as `weave check` does, and return each finding with its subject."""
         self._cached_status.invalidate()
-        return build_evaluation(await self._observe_network_and_sites())
+        with share_readings():
+            return build_evaluation(await self._observe_network_and_sites())
 
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
         """Request a site through each proxy, and probe the proxies' ports and external IPs."""
+        with share_readings():
+            return build_report(await self._observe_site(name), record=record)
+
+    async def _observe_site(self, name: str) -> SiteObservations:
         self._cached_status.invalidate()
         started_at = trio.current_time()
         ingress: list[IngressProbe] = []
@@ -260,8 +271,7 @@ class DiagnosisService:
             *backend_findings(name, list_backends_by_site(self._cached_status()).get(name, ())),
         ]
         dependencies = await self._observe_dependencies(symptoms, started_at=started_at)
-        site = replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts, dependencies=dependencies)
-        return build_report(site, record=record)
+        return replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts, dependencies=dependencies)
 
     async def _probe_ingress(self, results: list[IngressProbe], site: str = "") -> None:
         results.extend(await self._ingress_checker.probe_all_hosts(site))

@@ -20,6 +20,7 @@ class CachedResult[T]:
             self._timestamp_and_result = trio.current_time(), self._compute_result()
         return self._timestamp_and_result[1]
 
-    def invalidate(self) -> None:
-        """Discard the cached result, so that the next call builds a new one that includes the latest changes."""
-        self._timestamp_and_result = None
+    def invalidate(self, max_age_s: float = 0.0) -> None:
+        """Discard the cached result unless it is newer than `max_age_s`, so that the next call builds a new one."""
+        if self._timestamp_and_result and trio.current_time() - self._timestamp_and_result[0] >= max_age_s:
+            self._timestamp_and_result = None

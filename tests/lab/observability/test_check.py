@@ -3,10 +3,12 @@
 h1: web        h2: db        h3: far        app labels are the names; a policy controller on each host
 """
 
+import socket
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,13 +16,18 @@ import pytest
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB, SILENCE_S, TRUSTED, World
 from tests.schedule import sample
+from weave.lab.kernel import NETNS_DIR
 from weave.lab.names import namespace, underlay_address
 from weave.lab.probes import run_in_background
+from weave.net.host.namespace import namespace as open_netns
+from weave.net.host.namespace import run_in_netns
 
 pytestmark = LAB
 H1, H2 = underlay_address(1), underlay_address(2)
 RECOVERY_S = 200.0
 """VXLAN is tried again 10 s after its first failure. The delay doubles with each further failure in this module."""
+HUNG_SERVERS = 10
+"""Each takes 2 s to confirm. In turn, they would take longer than a router waits for another host."""
 SERVE = "import socket; s = socket.create_server(('', 9999)); [s.accept()[0].close() for _ in iter(int, 1)]"
 FILTER = """nft -f - <<'END'
 table {family} userfw {{
@@ -387,6 +394,26 @@ def test_an_unused_nic_and_a_smaller_mtu_are_no_faults(place: Place) -> None:
         place.sees("ok: 3 hosts, 4 containers")
 
 
+def test_many_hung_servers_are_named_and_their_router_is_not_blamed(place: Place) -> None:
+    with ExitStack() as stack:
+        for number in range(HUNG_SERVERS):
+            box = stack.enter_context(place.net.box("h2", f"hung{number}"))
+            address = place.net.weave("h2", "attach", box.netns).split()[0]
+            with open_netns(NETNS_DIR / box.netns) as descriptor:
+                run_in_netns(descriptor, partial(_fill_accept_queue, stack, address))
+        status, output = place.check()
+    assert (status, output.count("[server-not-accepting]")) == (1, HUNG_SERVERS), output
+    assert "router" not in output
+
+
+def _fill_accept_queue(stack: ExitStack, address: str) -> None:
+    """Open a server that accepts no connection, and let some clients give up."""
+    stack.enter_context(socket.create_server((address, 8080)))
+    for _ in range(3):
+        with socket.create_connection((address, 8080), timeout=5) as client:
+            client.sendall(b"request")
+
+
 # -- hosts ------------------------------------------------------------------------------------------------------------
 
 
@@ -396,6 +423,15 @@ def test_a_suspended_router_is_reported_locally_and_by_its_peers(place: Place) -
     with place.net.suspended("h2"):
         place.sees("? router on h2: the router of h2 is connected but does not respond")
         assert f"the router process {pid} is stopped (state T)" in place.check(host="h2")[1]
+
+
+def test_a_connection_whose_client_has_no_router_is_not_reported_as_failed(place: Place) -> None:
+    place.net.lab.kill("h3")
+    try:
+        status, output = place.sees("no probe was sent: the router of h3", "far", "db", "tcp/80")
+    finally:
+        place.net.lab.start("h3")
+    assert (status, "BROKEN" in output, "far may reach db" in output) == (0, False, True), output
 
 
 def test_check_reports_a_password_mismatch(place: Place) -> None:

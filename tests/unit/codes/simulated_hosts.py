@@ -214,10 +214,10 @@ def _read_netns_facts(destination: IPAddress, *_args: Any, **_kwargs: Any) -> An
 
 
 def _read_host_netns_facts(
-    _bridge: str, _source: Any = None, underlay: Any = None, external: Any = None, **_kwargs: Any
+    _bridge: str, _source: Any = None, underlay: Any = None, external: Any = None, **options: Any
 ) -> facts.HostNetnsFacts:
     healthy = facts.HostNetnsFacts(
-        read("read_ruleset"),
+        read("read_ruleset") if options.get("reads_rules", True) else FirewallRuleset(),
         bridge_ports={VETH: replace(BridgePort(VETH, True, False, True), **read("bridge_port"))},
         peer_route=underlay and _find_route(underlay),
         route_to_external_ip=external and _find_route(external),
@@ -387,6 +387,7 @@ COLLECTORS: Mapping[str, Any] = {
     "open_probe_at_port": _Probe,
     "open_probes": _open_probes,
     "path_mtu": MTU,
+    "poll_queues": lambda listeners: listeners,
     "probe_large_segments": SegmentTest.PASSED,
     "query_nameserver": _query_nameserver,
     api_reader.read_cluster_services.__name__: _read_cluster_services,

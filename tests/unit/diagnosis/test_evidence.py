@@ -3,23 +3,19 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import ip_address
-from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
-import trio
 
 from tests.unit.api.fake import report
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
 from weave.api.severity import severity_of
 from weave.api.virtual_servers import VirtualServer
-from weave.diagnosis import host_check
-from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
+from weave.diagnosis.facts import ArpReplies, ComparedHostSettings
 from weave.diagnosis.findings.network import observe_usage
 from weave.diagnosis.findings.underlay import duplicate_address_findings
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.status import EgressIp, Peer, RouterStatus, parse_status
-from weave.system.readings import CommandTimeout
 
 VIP, BACKEND = ip_address("192.0.2.50"), ip_address("10.40.0.1")
 TWO_HOSTS = parse_status(report())
@@ -91,28 +87,6 @@ def test_a_bgp_session_is_redundant_while_another_host_may_have_one() -> None:
     assert (severity(down[0]), severity(*down)) == ("doubt", "broken")
 
 
-def test_a_host_whose_command_times_out_is_reported_as_not_tested() -> None:
-    reader = Mock(container_names_by_veth=dict)
-    checker = host_check.HostChecker(Mock(no_source_guard=True), reader, Mock(), Mock(), Mock(), str, lambda _: None)
-    with (
-        patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")),
-        patch.object(host_check, "read_tc_and_xfrm_state", return_value=TcAndXfrmState()),
-        patch("weave.diagnosis.link_quality.LinkQualityMeter.measure", AsyncMock(return_value=(STATUS, {}))),
-    ):
-        findings = trio.run(lambda: checker.check_host(replace(STATUS, dns=None), is_initiator=False))
-    assert [(finding.code, severity_of(finding), finding.host) for finding in findings] == [
-        ("host-check-timed-out", "doubt", "h1")
-    ]
-    assert "`nft` did not finish" in findings[0].cause
-
-
-def test_unreadable_settings_are_a_finding_for_the_requesting_router() -> None:
-    checker = host_check.HostChecker(Mock(), Mock(), Mock(), Mock(), Mock(), str, lambda _: None)
-    with patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")):
-        findings = trio.run(checker.check_settings, STATUS)
-    assert [(finding.code, finding.host) for finding in findings] == [("host-not-checked", "h1")]
-
-
 @pytest.mark.parametrize(
     "loss",
     [
@@ -133,17 +107,3 @@ def test_lost_pings_between_hosts_are_an_error_only_with_other_evidence(loss: Fi
         codes.QDISC.finding("h1", kind="netem", device="eth0"),
     ):
         assert severity(loss, evidence) == "broken"
-
-
-def test_another_host_reports_that_its_pods_bypass_weave() -> None:
-    warning = codes.CNI_CONFIG_OVERRIDDEN.finding(file="10-flannel.conflist")
-    status = replace(STATUS, dns=None, warnings=(warning,))
-    reader = Mock(container_names_by_veth=dict)
-    checker = host_check.HostChecker(Mock(no_source_guard=True), reader, Mock(), Mock(), Mock(), str, lambda _: None)
-    with (
-        patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")),
-        patch.object(host_check, "read_tc_and_xfrm_state", return_value=TcAndXfrmState()),
-        patch("weave.diagnosis.link_quality.LinkQualityMeter.measure", AsyncMock(return_value=(status, {}))),
-    ):
-        findings = trio.run(lambda: checker.check_host(status, is_initiator=False))
-    assert ("cni-config-overridden", "h1") in [(finding.code, finding.host) for finding in findings]

@@ -155,11 +155,13 @@ FILE_LIMIT_REACHED = Failure(
     "the {name} process {pid} has {open_files} of at most {file_limit} file descriptors open",
     remedy="raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
 )
-HOST_NOT_CHECKED = Risk("host-not-checked", "router", "cannot check this host: {error}", basis=Basis.NOT_TESTED)
+HOST_NOT_CHECKED = Risk(
+    "host-not-checked", "router", "cannot check {what} on this host: {error}", basis=Basis.NOT_TESTED
+)
 HOST_CHECK_TIMED_OUT = Risk(
     "host-check-timed-out",
     "probe",
-    "the settings of this host were not tested: {error}",
+    "cannot check {what} on this host in time: {error}",
     remedy="reduce the CPU load of this host",
     basis=Basis.NOT_TESTED,
 )

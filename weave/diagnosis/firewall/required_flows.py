@@ -69,6 +69,8 @@ class RequiredFlow:
 
 def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Finding]:
     """Yield a finding for each firewall rule that drops a flow that weave requires. Each rule is reported once."""
+    if rules.is_incomplete:
+        yield codes.FIREWALL_NOT_CHECKED.finding()
     dropped: dict[tuple[str, str, bool], list[tuple[FirewallDrop, RequiredFlow]]] = {}
     for flow in flows:
         partial, total = find_partial_and_full_drops(rules, flow.packet, flow.hooks)

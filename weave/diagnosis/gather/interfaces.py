@@ -1,9 +1,10 @@
 """Read all interfaces of the attached containers, and the addresses of the host."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from weave.api.control import ContainerAttachment
+from weave.diagnosis.gather.kernel import read_links
 from weave.errors import WeaveError
 from weave.model.addresses import IPInterface
 from weave.net.host import inspection
@@ -12,19 +13,14 @@ from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice
 
 
-def read_links_by_container(attachments: Iterable[ContainerAttachment]) -> dict[str, list[NetworkDevice]]:
+def read_links_by_container(attachments: Iterable[ContainerAttachment]) -> dict[str, Sequence[NetworkDevice]]:
     """Return all interfaces of each container. Skip containers that exit during the scan."""
     links = {}
     for attachment in attachments:
         if attachment.netns is not None and attachment.container not in links:
             with suppress(WeaveError), namespace(attachment.netns) as descriptor:
-                links[attachment.container] = run_in_netns(descriptor, _list_links)
+                links[attachment.container] = run_in_netns(descriptor, read_links)
     return links
-
-
-def _list_links() -> list[NetworkDevice]:
-    with Netlink() as netlink:
-        return inspection.list_links(netlink)
 
 
 def read_host_addresses() -> list[IPInterface]:
@@ -35,8 +31,8 @@ def read_host_addresses() -> list[IPInterface]:
 
 def list_uplinks() -> list[str]:
     """Return the interfaces with an IP at which external clients may arrive: NICs and VPNs, but no container bridge."""
+    links = read_links()
     with Netlink() as netlink:
-        links = inspection.list_links(netlink)
         addresses = [address for address in inspection.list_addresses(netlink) if not address.cidr.ip.is_link_local]
     with_nic = {link.master for link in links if link.kind in ("", "bond", "vlan")}
     candidates = (link for link in links if not link.is_loopback and (link.kind != "bridge" or link.index in with_nic))

@@ -2,10 +2,11 @@
 
 import errno
 import os
+import re
 import socket
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from weave.diagnosis.facts import (
     interface_forwarding_sysctl,
 )
 from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL
+from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
 from weave.net.host import inspection
 from weave.netlink import conntrack, messages, policy_routing
@@ -44,6 +46,7 @@ from weave.system.proc_net import (
     parse_socket_row,
 )
 from weave.system.readings import THREAD_NET, read_text, run_command
+from weave.system.shared_readings import read_once
 
 QUEUE_POLLS, QUEUE_POLL_S = 8, 0.25
 """The number and interval of the polls of a long receive queue. A socket is stuck only if no poll shows progress."""
@@ -91,13 +94,28 @@ def read_netns_facts_for_destination(
             lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP.value)
         return NetnsFactsForDestination(
             _look_up_route(netlink, lookup),
-            read_ruleset() if reads_rules else FirewallRuleset(),
+            _read_ruleset_or_nothing() if reads_rules else FirewallRuleset(),
             read_listeners() if reads_sockets else (),
             permanent_neighbours(netlink),
             int(read_text(_SETTINGS / "ipv4/ip_default_ttl") or 0),
             int(read_sysctls([TCP_IDLE_TIMEOUT]).get(TCP_IDLE_TIMEOUT, 0)),
             _read_routes_by_uid(netlink, lookup, destination.version),
         )
+
+
+def _read_ruleset_or_nothing() -> FirewallRuleset:
+    """Return an incomplete ruleset if the firewall cannot be read, so that the caller keeps its other facts."""
+    try:
+        return read_ruleset()
+    except WeaveError:
+        return FirewallRuleset(is_incomplete=True)
+
+
+@read_once
+def read_links() -> Sequence[NetworkDevice]:
+    """Return all network devices."""
+    with Netlink() as netlink:
+        return inspection.list_links(netlink)
 
 
 def find_route_of_flow(destination: IPAddress, protocol: str, port: int) -> RouteLookup | None:
@@ -157,8 +175,7 @@ def find_route(destination: IPAddress) -> RouteLookup:
 def find_routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLookup]:
     """Return the route to each address, together with the interface on which the address is on-link."""
     with Netlink() as netlink:
-        links = inspection.list_links(netlink)
-        return {address: _query_route_to_host(netlink, address, links) for address in addresses}
+        return {address: _query_route_to_host(netlink, address, read_links()) for address in addresses}
 
 
 def path_mtu(destination: IPAddress) -> int:
@@ -191,8 +208,7 @@ def dnat_target(connection: conntrack.FiveTuple) -> tuple[IPAddress, int] | None
 
 def device_mtus() -> Mapping[str, int]:
     """Return the MTU of each network device."""
-    with Netlink() as netlink:
-        return {link.name: link.mtu for link in inspection.list_links(netlink)}
+    return {link.name: link.mtu for link in read_links()}
 
 
 def read_host_netns_facts(
@@ -206,7 +222,7 @@ def read_host_netns_facts(
 ) -> HostNetnsFacts:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
     with Netlink() as netlink:
-        links = inspection.list_links(netlink)
+        links = read_links()
         index = next((link.index for link in links if link.name == bridge), 0)
         egress = None if external is None else query_route(netlink, external, source, index if source else 0)
         lacks_ipv6_route = bool(external and external.version == 6 and egress and egress.errno == errno.ENETUNREACH)
@@ -218,9 +234,9 @@ def read_host_netns_facts(
             if link.kind == "bridge" and link.index != index
         }
         return HostNetnsFacts(
-            read_ruleset() if reads_rules else FirewallRuleset(),
+            _read_ruleset_or_nothing() if reads_rules else FirewallRuleset(),
             _read_effective_sysctls(names, next((link for link in links if link.index == index), None)),
-            {link.name: _parse_bridge_port(link) for link in links if index and link.master == index},
+            _read_bridge_ports(index),
             None if underlay is None else _query_route_to_host(netlink, underlay, links),
             egress,
             frozenset(link.name for link in links if not link.has_carrier or port_kinds.get(link.name) == set()),
@@ -259,7 +275,7 @@ def _query_route_to_host(netlink: Netlink, host: IPAddress, links: Iterable[Netw
 def is_on_lan(address: IPAddress) -> bool:
     """Return whether an address is in the subnet of an interface that resolves neighbours, unlike a VPN's tunnel."""
     with Netlink() as netlink:
-        links = [link for link in inspection.list_links(netlink) if link.has_arp]
+        links = [link for link in read_links() if link.has_arp]
         return bool(_connected_subnet_devices(netlink, address, links))
 
 
@@ -271,6 +287,11 @@ def _connected_subnet_devices(netlink: Netlink, address: IPAddress, links: Itera
         if address in local.cidr.network and address != local.cidr.ip
     }
     return [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
+
+
+@read_once
+def _read_bridge_ports(index: int) -> Mapping[str, BridgePort]:
+    return {link.name: _parse_bridge_port(link) for link in read_links() if index and link.master == index}
 
 
 def _parse_bridge_port(link: NetworkDevice) -> BridgePort:
@@ -333,7 +354,10 @@ def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
 
 
 def read_interface_state(interface: str, *, reads_sockets: bool = False) -> InterfaceState | None:
-    """Return an interface's state, with its namespace's stuck sockets if `reads_sockets`; None if it does not exist."""
+    """Return an interface's state; None if it does not exist.
+
+    With `reads_sockets`, include the namespace's sockets that seem stuck. Only `poll_queues` can confirm that.
+    """
     with Netlink() as netlink:
         links = inspection.list_links(netlink)
         usable = [assigned for assigned in inspection.list_addresses(netlink) if not assigned.cidr.ip.is_link_local]
@@ -346,7 +370,7 @@ def read_interface_state(interface: str, *, reads_sockets: bool = False) -> Inte
         for assigned in usable
         if assigned.ifindex not in attached and any(assigned.cidr.ip in address.network for address in local)
     }
-    stuck = tuple(listener for listener in read_listeners() if listener.is_stuck) if reads_sockets else ()
+    stuck = tuple(listener for listener in _read_proc_sockets() if listener.is_stuck) if reads_sockets else ()
     temporary, disabled = (
         read_text(_SETTINGS / "ipv6/conf" / interface / name) for name in ("use_tempaddr", "disable_ipv6")
     )
@@ -368,7 +392,7 @@ def read_interface_state(interface: str, *, reads_sockets: bool = False) -> Inte
 def read_listeners(*, polls_queues: bool = True) -> tuple[ListeningSocket, ...]:
     """Return the listening TCP sockets and the unconnected UDP sockets.
 
-    With `polls_queues`, a long receive queue is polled, and counts as empty if the server makes progress.
+    With `polls_queues`, apply `poll_queues`.
     """
     listeners = _read_proc_sockets()
     if any(listener.address.is_unspecified and listener.address.version == 6 for listener in listeners):
@@ -377,7 +401,12 @@ def read_listeners(*, polls_queues: bool = True) -> tuple[ListeningSocket, ...]:
             replace(listener, is_v6_only=listener.address.version == 6 and (listener.protocol, listener.port) in only)
             for listener in listeners
         )
-    for poll in range(QUEUE_POLLS if polls_queues else 0):
+    return poll_queues(listeners) if polls_queues else listeners
+
+
+def poll_queues(listeners: tuple[ListeningSocket, ...]) -> tuple[ListeningSocket, ...]:
+    """Poll the long receive queues of listeners. A queue counts as empty if the server makes progress."""
+    for poll in range(QUEUE_POLLS):
         if not any(
             listener.is_stuck if poll < UNREAD_POLLS else listener.is_recv_queue_stuck for listener in listeners
         ):
@@ -391,10 +420,19 @@ def read_listeners(*, polls_queues: bool = True) -> tuple[ListeningSocket, ...]:
 def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
     return tuple(
         listener
-        for name in ("tcp", "udp")
-        for suffix in ("", "6")
-        for listener in parse_socket_table(read_text(THREAD_NET / f"{name}{suffix}"), name)
+        for name in list_used_socket_tables()
+        for listener in parse_socket_table(read_text(THREAD_NET / name), name.removesuffix("6"))
     )
+
+
+def list_used_socket_tables() -> list[str]:
+    """Return those of tcp, tcp6, udp and udp6 in `/proc/net` that have open sockets.
+
+    Even an empty TCP table takes milliseconds, because the kernel walks the hash table of all network namespaces.
+    """
+    statistics = "\n".join(read_text(THREAD_NET / name) for name in ("sockstat", "sockstat6"))
+    unused = re.findall(r"^(\w+): inuse 0\b", statistics.lower(), re.MULTILINE)
+    return [name for name in ("tcp", "tcp6", "udp", "udp6") if name not in unused]
 
 
 def parse_socket_table(table: str, protocol: str) -> Iterable[ListeningSocket]:

@@ -25,6 +25,7 @@ from weave.nft.hooks import ADMISSION, DNS_DENIED_SETS
 from weave.nft.kernel import host_nftables
 from weave.system.procfs import list_pids
 from weave.system.readings import read_text
+from weave.system.shared_readings import read_once
 
 TIMEOUT_S, AFTER_FAILURE_S = 5.0, 0.5
 """The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a failure."""
@@ -65,11 +66,17 @@ def find_resolver_files(namespace: Path, names: Sequence[str]) -> ResolverFiles 
 def _find_etc_directories(namespace: Path) -> Iterator[Path]:
     """Yield the directory /etc of each process in a network namespace."""
     with suppress(OSError):
-        inode = namespace.stat().st_ino
-        for pid in list_pids():
-            with suppress(OSError):
-                if os.stat(f"/proc/{pid}/ns/net").st_ino == inode:
-                    yield Path(f"/proc/{pid}/root/etc")
+        for pid in _read_pids_by_netns().get(namespace.stat().st_ino, ()):
+            yield Path(f"/proc/{pid}/root/etc")
+
+
+@read_once
+def _read_pids_by_netns() -> dict[int, list[int]]:
+    pids: dict[int, list[int]] = {}
+    for pid in list_pids():
+        with suppress(OSError):  # the process has exited
+            pids.setdefault(os.stat(f"/proc/{pid}/ns/net").st_ino, []).append(pid)
+    return pids
 
 
 def query_nameserver(

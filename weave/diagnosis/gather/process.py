@@ -8,6 +8,7 @@ from pathlib import Path
 from weave.diagnosis.facts import DiskFacts, ProcessFacts
 from weave.system.procfs import list_pids, read_process_file
 from weave.system.readings import read_text
+from weave.system.shared_readings import read_once
 
 POLLS, INTERVAL_S = 10, 0.05
 """The number and interval of process state polls. A process counts as stuck only if every poll shows state D."""
@@ -39,6 +40,7 @@ def read_cpu_times(pid: int) -> tuple[float, float]:
     return int(ran) / 1e9, int(waited) / 1e9
 
 
+@read_once
 def find_process(*arguments: str) -> ProcessFacts | None:
     """Return the first process whose command line contains all these arguments."""
     for pid in list_pids():

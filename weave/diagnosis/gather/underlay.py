@@ -11,14 +11,15 @@ from struct import Struct
 
 from weave.diagnosis.facts import ArpReplies, GatewayArpReplies, TcAndXfrmState
 from weave.diagnosis.gather.frames import receive_frames
-from weave.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, query_route
+from weave.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, query_route, read_links
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address, ip_network, mac_bytes
 from weave.net.host import inspection
 from weave.netlink.connection import Netlink
-from weave.netlink.qdiscs import dump_qdiscs, read_qdisc
+from weave.netlink.qdiscs import Qdisc, dump_qdiscs, read_qdisc
 from weave.netlink.xfrm import REQID
 from weave.system.readings import run_command
+from weave.system.shared_readings import read_once
 
 WAIT_S = 0.4
 """The timeout for ARP replies, which normally arrive within milliseconds."""
@@ -45,7 +46,7 @@ def local_underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
     with Netlink() as netlink:
         devices = {query_route(netlink, host).device for host in hosts}
         addresses = inspection.list_addresses(netlink)
-        links = inspection.list_links(netlink)
+    links = read_links()
     on_link = {
         local.ifindex
         for local in addresses
@@ -57,10 +58,8 @@ def local_underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
 
 def nic_macs() -> tuple[str, ...]:
     """Return the MACs of the interfaces that can answer ARP requests: those with a carrier, except bridge ports."""
-    with Netlink() as netlink:
-        links = inspection.list_links(netlink)
     return tuple(
-        link.mac for link in links if link.mac and link.has_carrier and not link.master and not link.is_loopback
+        link.mac for link in read_links() if link.mac and link.has_carrier and not link.master and not link.is_loopback
     )
 
 
@@ -72,7 +71,7 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
     replies_by_host: dict[str, ArpReplies] = {}
     with Netlink() as netlink:
         addresses = inspection.list_addresses(netlink)
-        links = {link.index: link for link in inspection.list_links(netlink)}
+    links = {link.index: link for link in read_links()}
     for local in addresses:
         if local.cidr.version != 4 or local.ifindex not in links:
             continue
@@ -98,7 +97,7 @@ def resolve_gateway_macs(destinations: Collection[IPAddress]) -> GatewayArpRepli
     """Resolve the IPv4 gateway through which this host routes all `destinations`; None if there is no such gateway."""
     with Netlink() as netlink:
         routes = [query_route(netlink, destination) for destination in destinations]
-        links = {link.name: link for link in inspection.list_links(netlink)}
+    links = {link.name: link for link in read_links()}
     if len({route.gateway for route in routes}) != 1:
         return None
     gateway, source, link = routes[0].gateway, routes[0].source, links.get(routes[0].device)
@@ -136,20 +135,33 @@ def read_tc_and_xfrm_state(
     """Return the tc filters, qdiscs and IPsec policies on the routes to `hosts`, on `devices` and for `addresses`."""
     with Netlink() as netlink:
         devices = [*sorted({query_route(netlink, host).device for host in hosts} - {"", "lo"}), *devices]
-        names = {link.index: link.name for link in inspection.list_links(netlink) if link.name in devices}
-        dumped = map(read_qdisc, netlink.dump(dump_qdiscs(), "list the qdiscs"))
-    qdiscs = [qdisc for qdisc in dumped if qdisc.ifindex in names]
-    filters = _read_tc_filters({index: names[index] for index, kind in qdiscs if kind in _FILTER_QDISCS})
+    names = {link.index: link.name for link in read_links() if link.name in devices}
+    qdiscs = [qdisc for qdisc in _read_qdiscs() if qdisc.ifindex in names]
+    filters = _read_tc_filters(
+        *dict.fromkeys((index, names[index]) for index, kind in qdiscs if kind in _FILTER_QDISCS)
+    )
     shapers = tuple((names[index], kind) for index, kind in qdiscs if kind not in DEFAULT_QDISCS)
-    policies = tuple(parse_xfrm_policies(run_command("ip", "xfrm", "policy"), [*hosts, *addresses]))
+    policies = tuple(parse_xfrm_policies(_list_xfrm_policies(), [*hosts, *addresses]))
     return TcAndXfrmState(
         filters, shapers, policies, _read_tbf_bursts_below_mtu(device for device, kind in shapers if kind == "tbf")
     )
 
 
-def _read_tc_filters(names_by_ifindex: Mapping[int, str]) -> tuple[tuple[str, str], ...]:
+@read_once
+def _read_qdiscs() -> list[Qdisc]:
+    with Netlink() as netlink:
+        return [*map(read_qdisc, netlink.dump(dump_qdiscs(), "list the qdiscs"))]
+
+
+@read_once
+def _list_xfrm_policies() -> str:
+    return run_command("ip", "xfrm", "policy", must_finish=True)
+
+
+@read_once
+def _read_tc_filters(*ifindexes_and_names: tuple[int, str]) -> tuple[tuple[str, str], ...]:
     """Return the device and direction of each tc filter. A child process in this thread's namespace reads them."""
-    if not names_by_ifindex:
+    if not (names_by_ifindex := dict(ifindexes_and_names)):
         return ()
     command = [sys.executable, "-P", "-m", "weave.netlink.iproute", *map(str, names_by_ifindex)]
     output = run_command(*command, timeout_s=FILTER_TIMEOUT_S, must_finish=True)

@@ -23,7 +23,7 @@ from weave.diagnosis.gather.interfaces import read_host_addresses
 from weave.diagnosis.ingress import frontends, messages
 from weave.diagnosis.ingress.frontends import HostPort
 from weave.diagnosis.ingress.messages import Scope
-from weave.diagnosis.ingress.ports import HostFactsCache, PortProber
+from weave.diagnosis.ingress.ports import PortProber
 from weave.diagnosis.ingress.sites import SiteProber
 from weave.diagnosis.network_check import TIMEOUT_S
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe
@@ -191,9 +191,7 @@ class IngressChecker:
         if scope.site:
             ports = frontends.select_web_ports(ports, proxy_ips)
         public = ports if scope.port else frontends.select_public_ports(ports, proxy_ips)
-        prober = PortProber(
-            status, self.reader, self.tracer, self.paths, self.calls, clients, HostFactsCache(), self.probe_log, public
-        )
+        prober = PortProber(status, self.reader, self.tracer, self.paths, self.calls, clients, self.probe_log, public)
         for port in ports:
             # Caddy opens only the ports that its sites need. The requests show whether a site needs a closed port.
             is_on_demand = bool(scope.site) or port.container_id in caddies

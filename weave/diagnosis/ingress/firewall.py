@@ -37,7 +37,8 @@ class InboundPath:
 
     def may_filter_clients(self, interface: str) -> bool:
         """Return whether a rule may drop some clients, as an allow list does."""
-        return any(may_drop(self.host.firewall_ruleset, *stage) for stage in self._list_stages(interface))
+        rules = self.host.firewall_ruleset
+        return rules.is_incomplete or any(may_drop(rules, *stage) for stage in self._list_stages(interface))
 
     def is_open_on_any(self, interfaces: Iterable[str]) -> bool:
         """Return whether clients on one of these interfaces may pass, as with a port that is reserved for a VPN."""

@@ -27,7 +27,7 @@ from weave.api.text.formatting import abbreviate_list
 from weave.controllers.rpc import Body, RpcChannel
 from weave.defaults import MAX_PORT
 from weave.diagnosis.capture import NatTarget, find_dnat_target
-from weave.diagnosis.facts import HostNetnsFacts, ListeningSocket
+from weave.diagnosis.facts import ListeningSocket
 from weave.diagnosis.findings.host import EXTERNAL, local_underlay_ips
 from weave.diagnosis.findings.packets import ANSWERED, REFUSED, verdict_from_probe_outcomes
 from weave.diagnosis.gather import kernel
@@ -72,22 +72,6 @@ class Failure(NamedTuple):
     hops: Sequence[HopPacketCounts]
 
 
-class HostFactsCache:
-    """Reads the host's firewall and sysctls at most once for each bridge."""
-
-    def __init__(self) -> None:
-        self._lock = trio.Lock()
-        self._facts: dict[str, HostNetnsFacts] = {}
-
-    async def read(self, bridge: str) -> HostNetnsFacts:
-        """Return the settings; raise `EnvironmentFailure` if they cannot be read."""
-        async with self._lock:
-            if bridge not in self._facts:
-                job = partial(kernel.read_host_netns_facts, bridge, None, None, EXTERNAL[4])
-                self._facts[bridge] = await trio.to_thread.run_sync(job)
-        return self._facts[bridge]
-
-
 @dataclass(frozen=True, slots=True)
 class PortProber:
     """Sends the probes of one check."""
@@ -99,7 +83,6 @@ class PortProber:
     calls: RpcChannel
     clients: Sequence[PeerLink] | None
     """The hosts that can play an external client; None to test only this host's own connections."""
-    host_facts: HostFactsCache
     probe_log: ProbeLog
     public_ports: Sequence[HostPort]
     """The ports that external clients must reach. A firewall before the host may close the others on purpose."""
@@ -227,7 +210,8 @@ class PortProber:
 
     async def _read_inbound_path(self, port: HostPort, target: IPAddress) -> InboundPath:
         bridge = next(iter(self._list_hops(port, target).values()))
-        return InboundPath(await self.host_facts.read(bridge), port, target, bridge)
+        host = await trio.to_thread.run_sync(kernel.read_host_netns_facts, bridge, None, None, EXTERNAL[4])
+        return InboundPath(host, port, target, bridge)
 
     def _choose_client(self, port: HostPort) -> PeerLink | None:
         """Choose a host that knows this host by the port's IP. A backend's host would receive its own packets."""

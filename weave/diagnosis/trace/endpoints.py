@@ -403,8 +403,8 @@ def named_endpoint_at(status: RouterStatus, address: IPAddress) -> TraceEndpoint
     endpoint = endpoint_at(status, address)
     if endpoint.overlay_endpoint is not None and endpoint.overlay_endpoint.workload:
         return replace(endpoint, user_argument=endpoint.overlay_endpoint.workload)
-    rows = status.dns_records
-    own = sort_aliases_last(record for record in rows if record.ip == str(address))
+    rows, ip = status.dns_records, str(address)
+    own = sort_aliases_last(record for record in rows if record.ip == ip)
     shared = {record.hostname for record in rows if own and record.container_id != own[0].container_id}
     names = [record.hostname.partition(".")[0] for record in own if record.hostname not in shared]
     if names:

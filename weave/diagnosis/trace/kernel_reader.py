@@ -35,14 +35,16 @@ from weave.diagnosis.results import CapturePoint
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, link_to_host_of, underlay_ip_of
 from weave.diagnosis.trace.path import PathKernelState, TracedFlow
-from weave.errors import EnvironmentFailure, WeaveError
+from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
+from weave.system.concurrency import gather
+from weave.system.shared_readings import invalidate_readings
 
 MAX_CONTAINERS = 100
-"""The maximum number of containers that are checked per host. Each container takes about a millisecond."""
+"""The maximum number of containers that are checked per host for a route through a foreign interface."""
 
 
 class ForeignRoute(NamedTuple):
@@ -194,14 +196,13 @@ class KernelStateReader:
     async def read_all_container_facts(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""
         names = dns_names_by_container(self._get_status(), self._get_status().peer_name)
-        attached = [
-            attachment for attachment in self._attachment_manager.attachments() if attachment.netns is not None
-        ][:MAX_CONTAINERS]
+        attached = [attachment for attachment in self._attachment_manager.attachments() if attachment.netns is not None]
         inspected = await trio.to_thread.run_sync(_read_interface_states, attached)
+        confirmed = await gather(lambda pair: _confirm_stuck_listeners(*pair), inspected)
         mtus = kernel.device_mtus()
         return [
             self._build_container_facts(attachment, container_display_name(attachment.container, names), inside, mtus)
-            for attachment, inside in inspected
+            for (attachment, _), inside in zip(inspected, confirmed, strict=True)
         ]
 
     def _build_container_facts(
@@ -253,6 +254,7 @@ class KernelStateReader:
         """Reconcile the datapath now, instead of at its next periodic resync."""
         with suppress(WeaveError):
             await self._datapath.reconcile()
+        invalidate_readings()
 
     def bridge_port_of(self, endpoint: TraceEndpoint) -> str:
         """Return the bridge port of a local endpoint. For the host itself, return the bridge."""
@@ -349,3 +351,16 @@ def _read_interface_states(items: Sequence[ContainerAttachment]) -> list[tuple[C
             if inside is not None:
                 inspected.append((attachment, inside))
     return inspected
+
+
+async def _confirm_stuck_listeners(attachment: ContainerAttachment, state: InterfaceState) -> InterfaceState:
+    """Return the state without the listeners that make progress. This takes seconds if a listener is stuck."""
+    listeners = state.listeners_with_stuck_queue
+    if not listeners or attachment.netns is None:
+        return state
+    try:
+        with namespace(attachment.netns) as descriptor:
+            listeners = await run_in_netns_async(descriptor, lambda _: kernel.poll_queues(listeners))
+    except LocalError:  # the container has exited
+        listeners = ()
+    return replace(state, listeners_with_stuck_queue=tuple(listener for listener in listeners if listener.is_stuck))

@@ -11,7 +11,8 @@ import trio
 
 from weave.api import codes
 from weave.api.findings import Finding
-from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
+from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body
+from weave.diagnosis.collectors import CheckChannel
 from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.judge.path_verdict import HOST_STEPS, list_faults, list_problems
 from weave.diagnosis.results import OneWayTrace, TwoWayTrace
@@ -27,6 +28,7 @@ from weave.mesh.service import MeshService
 from weave.model.names import PeerName
 from weave.system.concurrency import gather
 from weave.system.recent import CachedResult
+from weave.system.shared_readings import max_reading_age_s
 from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
@@ -41,7 +43,7 @@ class Tracer:
     def __init__(
         self, *, mesh: MeshService, reader: KernelStateReader, policy: NpcClient, status: CachedResult[RouterStatus]
     ) -> None:
-        self.rpc = RpcChannel(mesh, TRACE, self._handle_trace_request, 2 * MAX_CONCURRENT)
+        self.rpc = CheckChannel(mesh, TRACE, self._handle_trace_request, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
         self.npc_client = policy
@@ -114,7 +116,7 @@ class Tracer:
     async def _handle_trace_request(self, request: Body) -> Mapping[str, Plain]:
         decoded = TRACE_REQUEST.from_map(request)
         if not (decoded.flow.all_probes_succeeded and endpoint_at(self._cached_status(), decoded.source).is_local):
-            self._cached_status.invalidate()  # a stale report must not become a finding
+            self._cached_status.invalidate(max_reading_age_s())  # a stale report must not become a finding
         status = self._cached_status()
         src = endpoint_at(status, decoded.source, decoded.source_and_destination_args[0])
         dst = endpoint_at(status, decoded.destination, decoded.source_and_destination_args[1])

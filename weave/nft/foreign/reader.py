@@ -14,28 +14,31 @@ from weave.nft.foreign.ruleset import (
     parse_iptables_save,
     parse_nft_ruleset,
 )
+from weave.nft.hooks import TableName
 from weave.nft.presence import list_tables
 from weave.nft.runner import strip_warnings
 from weave.system.readings import THREAD_NET, read_text, run_command
+from weave.system.shared_readings import read_once
 
 _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_tables_names", "ip6tables-legacy-save")}
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 
+@read_once
 def read_ruleset() -> FirewallRuleset:
     """Return the rules of nftables, iptables-nft and iptables-legacy."""
-    tables = [f"list table {table};" for table in list_tables() if not table.name.startswith(WEAVE_PREFIX)]
     try:
-        objects = _list_non_weave_nft_tables(tables)
+        listings = {table: _list_table(table) for table in list_tables() if not table.name.startswith(WEAVE_PREFIX)}
+        objects = [entry for listing in listings.values() for entry in listing]
         ruleset = parse_nft_ruleset({"nftables": objects}, partial(run_command, "nft", "-a", "-s", "list", "table"))
     except ValueError as exc:
         raise EnvironmentFailure(
-            f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or newer"
+            f"cannot parse the output of `nft -j list table` ({exc}); install nftables 0.9.8 or newer"
         ) from exc
     for family in iptables_nft_families(ruleset):
         version, command = _NFT_SAVE[family]
         ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version))
-    is_incomplete = bool(tables) and not objects
+    is_incomplete = any(not listing and table in list_tables() for table, listing in listings.items())
     for version, (names, command) in _LEGACY_TABLES.items():
         if read_text(THREAD_NET / names):
             saved = run_command(command, must_finish=True)
@@ -74,24 +77,27 @@ def _read_bound_queues() -> frozenset[int] | None:
     return frozenset(int(line.split()[0]) for line in listing.splitlines())
 
 
-def _list_non_weave_nft_tables(tables: list[str]) -> list[Json]:
-    """List the tables of other programs. weave's own tables are large, and are not evaluated."""
-    try:  # the first command fails if a table has just been removed, and in nft 1.0.6 for more than one table
-        return _list_nft_objects(*tables) or _list_nft_objects("list ruleset") if tables else []
-    except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables
+def _list_table(table: TableName) -> list[Json]:
+    """List one table; empty if nft fails.
+
+    nft 1.0.6 cannot list several tables in one call, and `list ruleset` takes seconds for weave's sets of flows.
+    """
+    try:
+        return _list_nft_objects(f"list table {table};")
+    except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the table
         commands = [
-            f"list {kind} {body['family']} {body['table']} {body['name']};"
+            f"list {kind} {table} {body['name']};"
             for kind in ("chain", "set", "map")
-            for entry in _list_nft_objects(f"list {kind}s")
-            if (body := entry.get(kind))
+            for entry in _list_nft_objects("--terse", f"list {kind}s")
+            if (body := entry.get(kind)) and (body["family"], body["table"]) == (table.family, table.name)
         ]
-        return _list_nft_objects(*commands) if commands else []
+        return [entry for command in commands for entry in _list_nft_objects(command)]
 
 
-def _list_nft_objects(*commands: str) -> list[Json]:
+def _list_nft_objects(*arguments: str) -> list[Json]:
     return [
         entry
-        for line in run_command("nft", "-j", *commands, must_finish=True).splitlines(keepends=True)
+        for line in run_command("nft", "-j", *arguments, must_finish=True).splitlines(keepends=True)
         if strip_warnings(line)
         for entry in json.loads(line)["nftables"]
     ]

@@ -191,7 +191,7 @@ def test_a_container_outside_compose_recovers_by_its_dns_name() -> None:
         (HOME2, survey(), Outcome.RECOVERED),
         (HOME2, survey(FULL_DISK.qualified(Qualifier.DEGRADED)), None),
         (HOME2, survey(codes.RECONCILE_FAILED.finding("home2", message="another error")), Outcome.RECOVERED),
-        (HOME2, survey(codes.HOST_NOT_CHECKED.finding("home2", error="timeout")), None),
+        (HOME2, survey(codes.HOST_NOT_CHECKED.finding("home2", what="the firewall", error="timeout")), None),
         (SHOP, survey(ingress=[SERVED], Sites=SITES), Outcome.RECOVERED),
         (SHOP, survey(ingress=[SERVED, EXPIRED], Sites=SITES), None),
         (SHOP, survey(ingress=[replace(SERVED, untested_reason="no time")], Sites=SITES), None),

@@ -140,7 +140,8 @@ class ServiceStatusReader:
     def _explain_failure(
         self, client: EndpointReport | None, destination: IPAddress, service: str
     ) -> Iterable[Finding]:
-        return findings.explain_failure(self.reports(), client, destination, service, self._state.network_map)
+        reports = self.reports(service or None)
+        return findings.explain_failure(reports, client, destination, service, self._state.network_map)
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():

@@ -65,7 +65,7 @@ class ContainerInspector:
         for container in self._list_containers():
             if trio.current_time() > deadline:
                 error = f"reading the containers took more than {DEADLINE_S:g} s"
-                return [*results, codes.HOST_CHECK_TIMED_OUT.finding(error=error)]
+                return [*results, codes.HOST_CHECK_TIMED_OUT.finding(what="the containers' configuration", error=error)]
             results += await self._inspect(container, guarded_ips)
         return results
 
@@ -83,9 +83,9 @@ class ContainerInspector:
         try:
             return await trio.to_thread.run_sync(lambda: host_rule_findings(read_ruleset(), names_by_subnet))
         except CommandTimeout as exc:
-            return [codes.HOST_CHECK_TIMED_OUT.finding(error=exc)]
+            return [codes.HOST_CHECK_TIMED_OUT.finding(what="the firewall", error=exc)]
         except EnvironmentFailure as exc:
-            return [codes.HOST_NOT_CHECKED.finding(error=exc)]
+            return [codes.HOST_NOT_CHECKED.finding(what="the firewall", error=exc)]
 
     async def _inspect(self, container: ListedContainer, guarded_ips: Collection[IPAddress]) -> list[Finding]:
         nat = self._find_nat(container.container_id)
