@@ -11,6 +11,7 @@ from typing import NotRequired, TypedDict
 from weave.api.check import FindingReport
 from weave.api.clusters import ClusterReport
 from weave.api.egress import EgressReport
+from weave.api.replacements import ReplacementReport
 from weave.api.services import ServiceReport
 from weave.api.sites import SiteReport
 from weave.api.vip import VipReport
@@ -345,6 +346,8 @@ class FeatureRows(TypedDict, total=False):
     """For each subnet of a network with several subnets, the other subnets. Absent if there is no such network."""
     WeaveNetDNS: str
     """The IP of Docker's bridge, if the router serves DNS there for the containers of Weave Net."""
+    Replacements: list[ReplacementReport]
+    """The Docker containers that are being replaced. Absent without Docker, and in a router of 3.1.0."""
     Revoked: list[str]
     """The names of the peers that `weave revoke` has revoked."""
     Clusters: list[ClusterReport]

@@ -77,6 +77,7 @@ GROUPS = {
     "Scripts and labs": {
         "launch": ("host.lifecycle", "launch", "Start a router in the background, without systemd."),
         "router": ("host.lifecycle", "router", "Run a router in the foreground."),
+        "replace": ("containers.replace", "replace", "Replace a Docker container without losing a request."),
         "prime": ("host.peers", "prime", "Wait until addresses can be allocated."),
         "lab": ("lab", "lab", "Run hosts in network namespaces on this machine."),
         "demo": ("demo", "demo", "Demonstrate weave on three temporary hosts."),

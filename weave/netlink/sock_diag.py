@@ -24,8 +24,8 @@ _REQUEST = Struct(f"=BBBxI{_SOCKET_ID.size}s")
 """Family, protocol, requested attributes, states, socket id."""
 _REPLY = Struct(f"=BBxB{_SOCKET_ID.size}x4xII4xI")
 """Family, state, retransmissions, (socket id), receive queue, send queue, inode."""
-_TCP_INFO = Struct("=44xI4xI100xI")
-"""The milliseconds since data was last sent, and last received; the number of data segments sent."""
+_TCP_INFO = Struct("=44xI4xI96xII")
+"""The milliseconds since data was last sent, and last received; the data segments received, and sent."""
 
 
 class TcpState(IntEnum):
@@ -60,6 +60,7 @@ class TcpActivity(NamedTuple):
     idle_s: float
     is_reply_pending: bool
     """The socket has sent no data since it last received data, or none at all."""
+    has_received_data: bool = False
 
 
 class Listener(NamedTuple):
@@ -134,8 +135,12 @@ def read_tcp_activity(body: bytes) -> TcpActivity:
     tcp_info = read_attributes(body, _REPLY.size).get(INET_DIAG_INFO)
     if tcp_info is None:
         return TcpActivity(0.0, is_reply_pending=False)
-    sent_ms, received_ms, sent_segments = read_fixed_header(_TCP_INFO, tcp_info)
-    return TcpActivity(min(sent_ms, received_ms) / 1000, is_reply_pending=received_ms < sent_ms or not sent_segments)
+    sent_ms, received_ms, received_segments, sent_segments = read_fixed_header(_TCP_INFO, tcp_info)
+    return TcpActivity(
+        min(sent_ms, received_ms) / 1000,
+        is_reply_pending=received_ms < sent_ms or not sent_segments,
+        has_received_data=received_segments > 0,
+    )
 
 
 def reset_socket(socket: TcpSocket) -> Message:

@@ -70,6 +70,7 @@ VIP_RETURN_PATH = TableName("bridge", "weave_outside")
 HOST_PORTS = TableName("inet", "weave_host_ports")
 REPLY_SOURCE = TableName("inet", "weave_reply_source", TableOwner.CONTAINER)
 PRIMARY_IP = TableName("inet", "weave_primary", TableOwner.CONTAINER)
+DRAIN = TableName("inet", "weave_drain", TableOwner.CONTAINER)
 UPLINKS = TableName("inet", "weave_uplinks")
 RELAYS = {4: TableName("ip", "weave_relay"), 6: TableName("ip6", "weave_relay")}
 PUBLISHED = TableName("inet", "weave_published")
@@ -162,6 +163,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(DNS_PORT_REWRITE, "after_dnat_prerouting", 190, "nat"),  # all NAT chains run as one hook, at -100
     ),
     "inet input": (
+        BaseChain(DRAIN, "requests", -20),  # only in containers
         BaseChain(GUARD, "guard", -10),
         BaseChain(LINKS, "input", -10),
         BaseChain(ROUTED_ISOLATION, "restrict_input", -10),
@@ -219,6 +221,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(FORWARDER, "drop_redirects", 0),
         BaseChain(REPLY_SOURCE, "drop_outbound", 0),  # only in containers; after the DNAT of service IPs
         BaseChain(DNS_PORT_REWRITE, "after_dnat_output", 190, "nat"),
+        BaseChain(DRAIN, "answers", 200),  # only in containers
         BaseChain(OWN, "own", 300),  # after NAT
     ),
     "inet postrouting": (

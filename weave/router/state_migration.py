@@ -42,6 +42,7 @@ _MIGRATION_BY_TABLE: Mapping[str, Callable[[object], Plain]] = {
     "router.returning": _migrate_attach_request,
     "router.docker.last": _migrate_addresses,
     "router.docker.temporary": _migrate_addresses,
+    "router.docker.inherited": _migrate_addresses,
     "router.preferred_addresses": _migrate_addresses,
     "router.quarantined_addresses": _migrate_addresses,
 }

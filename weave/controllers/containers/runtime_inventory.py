@@ -32,6 +32,9 @@ class RuntimeInventory:
         self.on_changed = Hook[[]]()
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
         self.on_health_reported = Hook[[]]()
+        self.standby_containers = frozenset[str]()
+        """The containers that get no requests through DNS, sites and services, because of a replacement."""
+        self.on_standby_changed = Hook[[]]()
         self.bridge_services: BridgeServices = ()
         self.on_bridge_services_changed = Hook[[]]()
         self._unhealthy_by_runtime: dict[str, frozenset[str]] = {}
@@ -64,6 +67,12 @@ class RuntimeInventory:
         """Replace the unhealthy containers of one runtime."""
         self._unhealthy_by_runtime[runtime] = containers
         self.on_health_reported()
+
+    def set_standby_containers(self, containers: frozenset[str]) -> None:
+        """Replace the containers that are on standby."""
+        if containers != self.standby_containers:
+            self.standby_containers = containers
+            self.on_standby_changed()
 
     def set_bridge_services(self, services: BridgeServices) -> None:
         """Replace the IPs of the Compose services that are in no weave network."""

@@ -67,6 +67,7 @@ class NetworkController:
         self._list_remote_endpoints = remote_endpoints
         self._runtime_inventory = runtime_inventory
         runtime_inventory.on_health_reported.subscribe(self._publish_unhealthy_container_ips)
+        runtime_inventory.on_standby_changed.subscribe(self._publish_unhealthy_container_ips)
         if name_registrar.is_enabled:
             registry.on_changed.subscribe(name_registrar.record_store.networks_changed)
 
@@ -98,8 +99,8 @@ class NetworkController:
         self._publish_unhealthy_container_ips()
 
     def _publish_unhealthy_container_ips(self) -> None:
-        """Publish the IPs that DNS omits: those of unhealthy containers, and the previous IPs of restarted ones."""
-        containers = self._runtime_inventory.unhealthy_containers
+        """Publish the IPs that DNS omits: those of unhealthy or standby containers, and the further IPs of others."""
+        containers = self._runtime_inventory.unhealthy_containers | self._runtime_inventory.standby_containers
         endpoints = (
             self._endpoint_publisher.local_endpoints()
             if containers or self.previous_addresses.list_container_names()
@@ -108,7 +109,7 @@ class NetworkController:
         unhealthy = [
             address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses
         ]
-        secondary = self.previous_addresses.find_secondary_ips(
+        secondary = self.previous_addresses.find_unlisted_ips(
             endpoint.addresses for endpoint in endpoints if len(endpoint.addresses) > 1
         )
         self.registry.publish_unhealthy_container_ips(list(dict.fromkeys([*unhealthy, *sorted(secondary, key=str)])))

@@ -5,6 +5,7 @@ they are gossiped by the `NetworkRegistry`, and never reclaimed.
 
 A Docker container that starts together with others may get a *temporary* IP as its primary IP. Docker and DNS name that
 IP, so clients cache it. The container keeps its *permanent* IP and its last temporary IP as secondary addresses.
+A container that has replaced another has a temporary IP too, but DNS names the permanent IP that it has *inherited*.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -12,6 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import IntEnum, auto
 from itertools import permutations
+from math import inf
 
 import trio
 
@@ -44,6 +46,8 @@ class ReservationKind(IntEnum):
     """A Docker container's last primary IPs, if they are not its permanent IPs. A crowded pool reclaims them."""
     PERMANENT = auto()
     """A Docker container's first IP in each subnet. Only a full pool reclaims it before the container is removed."""
+    INHERITED = auto()
+    """Marks the permanent IPs that pass from one container to the next in an update. The mark reserves nothing."""
     JOINING = auto()
     """The IPs that are changing their IPAM owner. They are never reclaimed, and not stored."""
 
@@ -65,6 +69,7 @@ TABLES = {
     ReservationKind.QUARANTINED: "router.quarantined_addresses",
     ReservationKind.TEMPORARY: "router.docker.temporary",
     ReservationKind.PERMANENT: "router.docker.last",
+    ReservationKind.INHERITED: "router.docker.inherited",
 }
 QUARANTINE_NAME = "sites"
 JOINING_NAME = ""
@@ -78,6 +83,7 @@ class PreviousAddressStore:
     ) -> None:
         self._reservations: dict[tuple[ReservationKind, str], Reservation] = {}
         """The reservations by kind and name. The latest comes last."""
+        self._retained_until: dict[str, float] = {}
         self._store = store
         self._address_manager = address_manager
         self._registry = registry
@@ -140,6 +146,21 @@ class PreviousAddressStore:
             if ranks.get(first.ip, 0) > ranks.get(second.ip, 0) and first.network == second.network
         }
 
+    def list_inherited_ips(self) -> set[IPAddress]:
+        """Return the permanent IPs that an update has handed over."""
+        return self.list_ips(ReservationKind.INHERITED) & self.list_ips(ReservationKind.PERMANENT)
+
+    def find_unlisted_ips(self, interfaces: Iterable[Collection[IPInterface]]) -> set[IPAddress]:
+        """Return the IPs that DNS omits: in each subnet, all but an inherited IP, or else all but the primary IP."""
+        inherited = self.list_inherited_ips()
+        interfaces = list(interfaces)
+        return (self.find_secondary_ips(interfaces) - inherited) | {
+            second.ip
+            for addresses in interfaces
+            for first, second in permutations(addresses, 2)
+            if first.ip in inherited and second.ip not in inherited and first.network == second.network
+        }
+
     def occupancy(self, pool: IPNetwork, local_ips: Iterable[IPAddress]) -> float:
         """Return the share of a pool that is in use on any host, or reserved on this host."""
         taken = self._list_excluded_ips().union(local_ips, self._subnet_allocator.list_used_ips())
@@ -175,10 +196,18 @@ class PreviousAddressStore:
         """Prefer these IPs for the next container of this name. Its IPs in other subnets stay preferred."""
         await self._commit(self._prefer(name, addresses))
 
+    def retain_previous_ips(self, name: str, seconds: float) -> None:
+        """Keep a name's reservations for some time, in which the name passes from one container to another."""
+        now = trio.current_time()
+        self._retained_until = {other: until for other, until in self._retained_until.items() if until > now}
+        self._retained_until[name] = now + seconds
+
     async def release_previous_ips(self, name: str) -> None:
         """End the reservations of a removed container. Its permanent IPs become preferred IPs."""
+        if trio.current_time() < self._retained_until.get(name, -inf):
+            return
         changes = self._prefer(name, self.find_ips(ReservationKind.PERMANENT, name))
-        for kind in PREVIOUS_KINDS:
+        for kind in (*PREVIOUS_KINDS, ReservationKind.INHERITED):
             changes += self._replace(kind, name, ())
         await self._commit(changes)
 

@@ -4,6 +4,7 @@ import json
 import signal
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import assert_never
 
 from weave.cli.progress import show_progress
@@ -16,6 +17,7 @@ from weave.cli.remote.compose.moves import Move
 from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Pull, Remove, Start, Step, Upload
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.state import HostState
+from weave.cli.remote.compose.updates import Method
 from weave.errors import EnvironmentFailure
 
 READY_TIMEOUT_S = 600.0
@@ -117,17 +119,26 @@ class Executor:
     def _start_or_restore(self, step: Start) -> None:
         state = self._states[step.host]
         networks = {network["name"] for network in self._plan.releases[step.host].model.get("networks", {}).values()}
+        start = partial(
+            self._hosts[step.host].start,
+            self._number,
+            has_new_network=not networks <= state.networks.keys(),
+            removed=self._define(step.host, step.removed),
+            files=[(state.resolve(source), digest, state.content_of(source)) for source, digest in step.files],
+        )
         try:
-            self._hosts[step.host].start(
-                self._number,
-                list(step.goals),
-                recreated=step.recreated,
-                has_new_network=not networks <= state.networks.keys(),
-                jobs=[name for name, goal in step.goals.items() if goal is Goal.COMPLETED],
-                removed=self._define(step.host, step.removed),
-                files=[(state.resolve(source), digest, state.content_of(source)) for source, digest in step.files],
-            )
-            self._await(step.host, step.goals)
+            if step.update is None:
+                jobs = [name for name, goal in step.goals.items() if goal is Goal.COMPLETED]
+                start(list(step.goals), recreated=step.recreated, jobs=jobs)
+            else:
+                if step.removed or step.files:
+                    start((), recreated=())
+                (name,) = step.goals
+                self._hosts[step.host].replace(
+                    self._number, name, self._plan.releases[step.host].scale_of(name), step.update
+                )
+            if step.update is None or step.update.method is not Method.START_FIRST:  # the router has monitored it
+                self._await(step.host, step.goals)
         except EnvironmentFailure as exc:
             if not step.restorable:
                 raise

@@ -20,6 +20,7 @@ from dataclasses import replace
 from typing import Any
 
 from weave.api.check import CheckReport
+from weave.api.replacements import Phase
 from weave.cli.remote.compose.host_file import list_file_uses
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.release import Release, as_path, is_path, parse_release
@@ -35,6 +36,7 @@ from weave.cli.remote.compose.state import (
     parse_record,
 )
 from weave.cli.remote.compose.storage import Disk
+from weave.cli.remote.compose.updates import Update
 from weave.cli.remote.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
 
@@ -204,6 +206,48 @@ done
 
 A service's name has no space and no wildcard. A file is written in place, so it keeps its owner, mode and mounts.
 """
+_REPLACE = f"""
+file=$directory/.weave/releases/$1/compose.json; service=$2; scale=$3; method=$4; monitor=$5; keeps_names=$6
+surplus=$7; outdated=$8
+ids() {{ list -q --no-trunc --filter "label=com.docker.compose.service=$service" "$@"; }}
+name_of() {{ docker container inspect --format '{{{{.Name}}}}' "$1" | cut -c2-; }}
+up() {{ compose "$file" up --no-deps --pull missing "$@" -- "$service" </dev/null; }}
+start() {{ up --detach --no-recreate --scale "$service=$(ids | wc -l)"; }}
+exists() {{ [ -n "$(ids --filter "id=$1")" ]; }}
+is_running() {{ [ -n "$(ids --filter "id=$1" --filter status=running)" ]; }}
+drain() {{ [ "$method" = stop-first ] || ! is_running "$1" || weave replace --old "$1"; }}
+discard() {{ docker stop "$1" >/dev/null; docker rm "$1" >/dev/null; }}
+create() {{
+    before=$(ids); up --no-start "$@" || up --no-start "$@"
+    new=$(ids | grep -vxF "${{before:-none}}") || fail "Compose has created no container"
+}}
+add() {{ create --no-recreate --scale "$service=$(($(ids | wc -l) + 1))"; }}
+switch() {{
+    weave replace --detach --new "$new" "$@" && start && error=$(weave replace --new "$new" "$@" 2>&1) && return
+    docker logs --tail {LOG_LINES} "$new" 2>&1 | sed "s/^/$service | /"
+    if [ "$method" = start-first ] && is_running "$old"; then discard "$new"; fi
+    error=${{error#weave: }}; fail "${{error:-the new container does not start}}"
+}}
+start_first() {{ add; switch --old "$old" ${{monitor:+--monitor "$monitor"}}; monitor=; }}
+stop_first() {{
+    old_name=$(name_of "$old"); ports=$(drain "$old")
+    if [ "$(ids | wc -l)" = 1 ]; then create --force-recreate --scale "$service=1"; else discard "$old"; add; fi
+    [ -z "$keeps_names" ] || [ "$(name_of "$new")" = "$old_name" ] || docker rename "$new" "$old_name"
+    if [ "$method" = stop-first ]; then start; else switch --ports "$ports"; fi
+}}
+trap '(umask 077; containers > started.new; mv started.new started.json); touch -c lease' EXIT
+for old in $surplus; do
+    if exists "$old"; then drain "$old" >/dev/null; discard "$old"; fi
+done
+for old in $outdated; do
+    exists "$old" || continue
+    if [ "$method" = start-first ]; then start_first; else stop_first; fi
+done
+[ "$(ids --filter status=running | wc -l)" = "$scale" ] || up --detach --no-recreate
+"""
+"""Replaces one container after another. Versions of Compose disagree on which container they scale down, so the script
+removes containers by ID. A container's IP belongs to its name, which Compose derives from a counter.
+"""
 _WRITE_RECORD = """
 umask 077; cat > data.new; sync data.new; mv data.new data.json; rm -f started.json
 if [ -n "$1" ]; then ln -sfn "releases/$1/compose.json" compose.json; else rm -f compose.json; fi
@@ -309,7 +353,18 @@ class ProjectHost:
         """
         groups = (sorted(set(services) - set(recreated)), recreated, removed, jobs)
         arguments = (str(number), *map(" ".join, groups), "1" * has_new_network, *(*file for file in files))
-        self._perform(f"start {', '.join(services)}", _START, *arguments, stdin=_format_hooks(removed))
+        self._perform(
+            f"start {', '.join(services)}" if services else "prepare an update",
+            _START,
+            *arguments,
+            stdin=_format_hooks(removed),
+        )
+
+    def replace(self, number: int, service: str, scale: int, update: Update) -> None:
+        """Replace the containers of a service with those of a release, one at a time."""
+        options = (str(scale), update.method, str(update.monitor_s or ""), "1" * update.keeps_names)
+        containers = (" ".join(update.surplus), " ".join(update.outdated))
+        self._perform(f"replace {service}", _REPLACE, str(number), service, *options, *containers)
 
     def remove(self, services: Mapping[str, Model], *, removes_networks: bool) -> None:
         """Stop and remove some services. Their definitions supply the hooks and the order."""
@@ -417,6 +472,7 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
         lock_owner=sections.get("lock", ""),
         fingerprint=sections["fingerprint"].strip(),
     )
+    state = replace(state, lock_owner=state.lock_owner or _find_running_replacement(state))
     images, contents = {}, {}
     for position, (kind, source) in enumerate(probes):
         result = sections[f"probe {position}"].strip()
@@ -430,6 +486,13 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
     releases = {number: release for number, release in state.releases.items() if number in known}
     state = replace(state, record=record, releases=releases, images=images, contents=contents)
     return replace(state, attributes={**record.attributes, **_parse_attributes(sections, state.current)})
+
+
+def _find_running_replacement(state: HostState) -> str:
+    """Describe a replacement that has outlasted its deployment, and so still locks the project."""
+    running = [row for row in state.report.get("Replacements", ()) if row["Phase"] != Phase.ENDED]
+    ids = {container_id for row in running for container_id in (row["Old"], row["New"])}
+    return next((f"the replacement of {row.name}" for row in state.containers if row.id in ids), "")
 
 
 def _parse_attributes(sections: Mapping[str, str], release: Release) -> dict[str, Attributes]:

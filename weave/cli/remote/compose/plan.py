@@ -20,6 +20,7 @@ from weave.cli.remote.compose.places import Places
 from weave.cli.remote.compose.project import Model, add_dependencies
 from weave.cli.remote.compose.release import Release, as_path
 from weave.cli.remote.compose.state import HostState, Place, Record, Registry
+from weave.cli.remote.compose.updates import Method, Update, plan_update
 from weave.errors import LocalError
 
 _GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}
@@ -107,6 +108,8 @@ class Start:
     """Services without data, which return to the current release after a failure."""
     followers: tuple[str, ...] = ()
     """Services that must then be recreated, because they share a namespace with a restored service."""
+    update: Update | None = None
+    """How the router replaces the containers of the step's only service."""
 
 
 type Step = Upload | Pull | CreateNetwork | Remove | Move | Await | Start
@@ -120,10 +123,12 @@ class Change:
     reason: str = ""
     is_forced: bool = False
     """The service needs a new container, although Compose sees no change."""
+    update: Update | None = None
 
     def describe(self, service: str) -> str:
-        """Return a line of the printed plan."""
-        return f"{self.action} {service} ({self.reason})" if self.reason else f"{self.action} {service}"
+        """Return the lines of the printed plan."""
+        line = f"{self.action} {service} ({self.reason})" if self.reason else f"{self.action} {service}"
+        return line if self.update is None else f"{line}\n{self.update.describe(service)}"
 
 
 _KEEP = Change("keep")
@@ -319,7 +324,24 @@ class _Planner:
         if any(change != _KEEP for change in changes.values()):  # as in Compose, each update runs the jobs
             jobs = [unit for unit in self._units if unit[1] in self._jobs and changes.get(unit, _KEEP) == _KEEP]
             changes |= dict.fromkeys(jobs, Change("run"))
-        return changes
+        return changes | dict(self._plan_updates(changes))
+
+    def _plan_updates(self, changes: Mapping[Unit, Change]) -> Iterator[tuple[Unit, Change]]:
+        """Yield the changes that replace containers, each with its method."""
+        updated = set()
+        for host, name in self._order(self._units):
+            change = changes.get((host, name), _KEEP)
+            if change.action not in (*_REPLACING_ACTIONS, "scale") or name in self._jobs:
+                continue
+            release = self._releases[host]
+            update = plan_update(
+                host, name, release, self._states, is_forced=change.is_forced, is_first=name not in updated
+            )
+            if update is not None and self._has_changed_network(host):
+                update = Update(Method.COMPOSE, "a network changes")
+            if update is not None and (change.action != "scale" or update.surplus):
+                yield (host, name), replace(change, update=update)
+            updated.add(name)
 
     def _was_replaced_later(self, host: str, dependency: str, name: str) -> bool:
         """Return whether an unfinished deployment has replaced a dependency, but not yet the dependent service."""
@@ -441,7 +463,7 @@ class _Planner:
                     yield Remove(old_host, tuple(moved), precedes_start=True)
             removed = [name for name in removed if name in departed[host]]
             departed[host] = [name for name in departed[host] if name not in removed]
-            yield self._start(host, names, removed)
+            yield from self._start_wave(host, names, removed)
         for host in self._releases:
             if changed := [name for other, name in self._changes if other == host]:
                 yield Await(host, dict.fromkeys(changed, Goal.SETTLED))
@@ -455,6 +477,21 @@ class _Planner:
                 if edge["condition"] in _GOALS and is_awaited and not (other == host and dependency in names):
                     goals.setdefault(other, {})[dependency] = _GOALS[edge["condition"]]
         return (Await(other, own) for other, own in goals.items())
+
+    def _start_wave(self, host: str, names: Sequence[str], removed: Sequence[str]) -> Iterator[Start]:
+        """Start the services that Compose handles together, and then each service that the router replaces."""
+        updates = {
+            name: update
+            for name in names
+            if (update := self._changes[host, name].update) and update.method is not Method.COMPOSE
+        }
+        if others := [name for name in names if name not in updates]:
+            yield self._start(host, others, removed)
+            removed = ()
+        for name, update in updates.items():
+            step = replace(self._start(host, [name], removed), update=update)
+            yield replace(step, restorable=()) if update.method is Method.START_FIRST else step
+            removed = ()
 
     def _start(self, host: str, names: Sequence[str], removed: Sequence[str]) -> Start:
         release, state = self._releases[host], self._states[host]

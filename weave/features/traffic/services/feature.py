@@ -55,6 +55,8 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: replies.reconciler.trigger())
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: services.containers_changed())
     vips.drain.on_drain_changed.subscribe(backends.drains.set_host_drained)
+    inventory = core.runtime_inventory
+    inventory.on_standby_changed.subscribe(lambda: backends.drains.set_standby(inventory.standby_containers))
     vips.drain.get_service_reports.subscribe(services.status.reports)
     vips.drain.count_backend_connections.subscribe(backends.count_connections)
     state.on_definitions_changed.subscribe(

@@ -270,6 +270,24 @@ async def test_a_reservation_has_the_row_of_earlier_releases(kind: ReservationKi
         assert await home.store.read(table) == {}
 
 
+async def test_dns_lists_an_inherited_ip_while_the_primary_ip_is_the_backend(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, _, driver):
+        store = driver._network_controller.previous_addresses
+        interface = [parse_ip_interface(f"10.32.0.{number}/12") for number in (5, 6, 7)]
+        permanent, former, primary = (address.ip for address in interface)
+        await store.reserve_ips(PERMANENT, "web", [permanent])
+        await store.reserve_ips(ReservationKind.TEMPORARY, "web", [primary])
+        assert store.find_unlisted_ips([interface]) == {permanent, former}
+        await store.reserve_ips(ReservationKind.INHERITED, "web", [permanent])
+        store.retain_previous_ips("web", 5)
+        await store.release_previous_ips("web")
+        assert store.find_unlisted_ips([interface]) == {former, primary}
+        assert store.find_secondary_ips([interface]) == {permanent, former}
+        await trio.sleep(5)
+        await store.release_previous_ips("web")
+        assert store.list_ips(PERMANENT, ReservationKind.INHERITED) == set()
+
+
 @pytest.mark.parametrize(("previous", "reserved"), [((), "10.32.0.7"), (("10.32.0.5",), "10.32.0.5")])
 async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starting(
     previous: tuple[str, ...], reserved: str, autojump_clock: MockClock

@@ -18,6 +18,7 @@ from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.hosts.directory import HostDirectory, HostRecord
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.synced import InitialGossipSync
@@ -157,6 +158,7 @@ class Host:
             address_claims=self.gossiped,
             name_registrar=self.name_registrar,
             networks=SimpleNamespace(registry=self.networks, previous_addresses=self.previous_addresses),
+            runtime_inventory=RuntimeInventory(),
             selector_keys=SimpleNamespace(set_feature_keys=lambda *_: None),
         )
         vips = VipFeature(router)

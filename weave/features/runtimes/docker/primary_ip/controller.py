@@ -1,6 +1,7 @@
 """Keep the table `weave_primary` (`ruleset`) in each container of the Docker driver."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from math import inf
 
@@ -104,8 +105,12 @@ class PrimaryIpController:
             foreign.setdefault(interface.container, []).append(interface)
         previous_ips = self._networks.previous_addresses.find_secondary_ips(row.addresses for row in attachments)
         internal_networks = self._networks.registry.internal_network_names()
+        inherited_ips = self._networks.previous_addresses.list_inherited_ips()
         return {
-            container: plan_nat(interfaces, foreign.get(container, ()), previous_ips, internal_networks)
+            container: replace(
+                plan_nat(interfaces, foreign.get(container, ()), previous_ips, internal_networks),
+                has_inherited_ip=any(address.ip in inherited_ips for row in interfaces for address in row.addresses),
+            )
             for container, interfaces in by_container.items()
         }
 

@@ -15,6 +15,8 @@ DOCKER_POOL = parse_network("172.16.0.0/12")
 
 def two_identity_findings(name: str, nat: ContainerNat, entries: Sequence[NatEntry]) -> Iterator[Finding]:
     """Yield a finding for the first client that has TCP connections to two IPs of one of the container's interfaces."""
+    if nat.has_inherited_ip:
+        return
     destinations: dict[tuple[IPAddress, IPAddress], IPAddress] = {}
     for entry in entries:
         if entry.tcp_state != TCP_CONNTRACK_ESTABLISHED:

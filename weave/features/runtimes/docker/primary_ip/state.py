@@ -27,6 +27,8 @@ class ContainerNat:
     primary_by_previous_ip: Mapping[IPAddress, IPAddress]
     all_primary_ips: Sequence[IPAddress] = ()
     """The primary IPs that published ports reach, by rank. Any of them can come first in `/etc/hosts`."""
+    has_inherited_ip: bool = False
+    """After an update, DNS resolves to a previous IP, while sites and services forward to the primary IP."""
 
     @property
     def dnat_targets(self) -> dict[IPAddress, IPAddress]:

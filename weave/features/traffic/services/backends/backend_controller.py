@@ -70,6 +70,11 @@ class BackendController:
         """Select the local backends of all services again."""
         self._reselect(self._state.definitions.all_keys())
 
+    def expedite_health_checks(self, container: str) -> None:
+        """Check a container's backends again soon, because its server has started."""
+        self.tracker.expedite_checks(container)
+        self._checks.trigger_at(self.tracker.next_check_at)
+
     def services_with_local_backends(self) -> dict[str, tuple[Service, list[IPAddress]]]:
         """Return the services that have a backend on this host, each with the local backends that are up.
 

@@ -9,7 +9,7 @@ interval + `RECHECK_S` + two check timeouts.
 """
 
 from dataclasses import dataclass
-from math import floor
+from math import floor, inf
 
 from weave.api.services import CHECK_INTERVAL_S
 from weave.features.traffic.services.gossip import BackendState
@@ -30,15 +30,20 @@ class BackendHealth:
     state: BackendState = BackendState.STARTING
     down_reason: str = ""
     """Why the last check failed; empty while the backend is up."""
-    has_been_checked: bool = False
+    checked_at: float = -inf
     _consecutive_result_count: int = 0
     """The number of consecutive results that contradict the state, or of failures of a starting backend."""
+
+    @property
+    def has_been_checked(self) -> bool:
+        """Return whether a check has a result."""
+        return self.checked_at > -inf
 
     def record_result(self, failure: str, now: float) -> None:
         """Record the result of a check. An empty `failure` is a success."""
         is_up = not failure
         is_starting = self.state == BackendState.STARTING
-        self.has_been_checked = True
+        self.checked_at = now
         is_expected = is_up == (self.state == BackendState.UP) and not is_starting
         self._consecutive_result_count = 0 if is_expected else self._consecutive_result_count + 1
         if (is_up and is_starting) or (not is_starting and self._consecutive_result_count >= THRESHOLD):

@@ -126,6 +126,13 @@ class LocalBackendTracker:
                     self._backends_by_service.setdefault(name, {}).update(dict.fromkeys(group, member))
         return {name: [*map(frozenset, containers.values())] for name, containers in members.items()}
 
+    def expedite_checks(self, container: str) -> None:
+        """Check the backends of a starting container within `RECHECK_S`, without their backoff."""
+        for members in self._backends_by_service.values():
+            for member in members.values():
+                if member.attachment.container == container and not member.is_background_check_running:
+                    member.health.next_check_at = min(member.health.next_check_at, member.health.checked_at + RECHECK_S)
+
     async def run_due_health_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
         """Run the health checks that are due.
 

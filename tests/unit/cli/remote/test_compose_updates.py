@@ -1,0 +1,97 @@
+"""The method by which a plan replaces the containers of a service."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.cli.remote.memory_hosts import service
+from weave.cli.remote.compose.plan import Intent, Start, make_plan
+from weave.cli.remote.compose.release import Release, parse_release
+from weave.cli.remote.compose.state import Container, HostState, Image, Record
+from weave.cli.remote.compose.updates import Method, Update
+
+SITE = {"labels": {"weave.site": "shop.example.com 80"}, "networks": {"default": None}}
+START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}
+REPORT = {"Router": {"Name": "a", "Peers": []}, "IPAM": None, "IPAM6": None, "DNS": {}, "Replacements": []}
+OLD = Container("old", "web", name="shop-web-1", image_id="app", config_hash="old", uptime_s=60)
+NEW = replace(OLD, id="new", name="shop-web-2", config_hash="new")
+
+
+def build_release(**services: dict) -> Release:
+    networks = {"default": {"name": "shop_default"}, "lan": {"name": "lan", "driver": "macvlan"}}
+    return parse_release({"services": services, "networks": networks, "volumes": {"rows": {"name": "rows"}}}, {})
+
+
+def plan_updates(release: Release, *containers: Container, hosts: str = "a", report: dict = REPORT) -> list[Update]:
+    state = HostState(
+        report,
+        "/srv/shop",
+        record=Record(current=1, verified=["old"]),
+        releases={1: build_release(web=service(user="old"))},
+        containers=containers or [OLD],
+        images={"app": Image("app"), "store": Image("app", frozenset({"/data"}))},
+        config_hashes={"web": "new"},
+    )
+    plan = make_plan(Intent(dict.fromkeys(hosts, release)), dict.fromkeys(hosts, state), {})
+    updates = [change.update for change in plan.changes.values() if change.update]
+    by_router = [step.update for step in plan.rollout if isinstance(step, Start) and step.update]
+    assert by_router == [update for update in updates if update.method is not Method.COMPOSE]
+    return updates
+
+
+def test_a_site_starts_first_and_only_its_first_host_monitors() -> None:
+    updates = plan_updates(build_release(web=service(**SITE)), hosts="ab")
+    assert updates == [Update(Method.START_FIRST, outdated=("old",), monitor_s=seconds) for seconds in (5, 0)]
+
+
+def test_a_worker_starts_first_only_on_request() -> None:
+    assert plan_updates(build_release(web=service(networks={"default": None}))) == []
+    config = {"update_config": {"order": "start-first", "monitor": "1m0.5s"}}
+    (update,) = plan_updates(build_release(web=service(networks={"default": None}, deploy=config)))
+    assert (update.method, update.monitor_s) == (Method.START_FIRST, 61)
+
+
+def test_a_backend_needs_no_label() -> None:
+    report = REPORT | {"Services": [{"Backends": [{"ContainerID": "old"}]}]}
+    assert plan_updates(build_release(web=service(networks={"default": None})), report=report)
+
+
+@pytest.mark.parametrize(
+    ("definition", "reason"),
+    [
+        (service("rows:/data"), "it has a writable mount at /data"),
+        (service(image="store", **START_FIRST), "it has an anonymous volume"),
+        (service(ports=[{"target": 80}], **START_FIRST), "it publishes a port"),
+        (service(container_name="web"), "it has a container_name"),
+        (service(networks={"default": {"ipv4_address": "10.32.0.9"}}), "it has a static address"),
+        (service(networks={"default": None, "lan": None}), "lan is not a weave network"),
+        (service(pid="container:other"), "it shares a namespace with another container"),
+        (service(post_start=[{"command": "true"}]), "it has a hook"),
+        (service(deploy={"update_config": {"order": "stop-first"}}), "its update_config asks for that"),
+    ],
+)
+def test_the_plan_says_why_a_service_stops_first(definition: dict, reason: str) -> None:
+    release = build_release(web=SITE | definition)
+    assert [update.describe("web") for update in plan_updates(release)] == [f"replace web stop-first, because {reason}"]
+
+
+def test_replicas_that_stop_first_are_drained() -> None:
+    updates = plan_updates(build_release(web=service("rows:/data", **SITE)), hosts="ab")
+    assert [update.method for update in updates] == [Method.DRAIN_FIRST] * 2
+
+
+def test_a_writable_mount_yields_to_an_explicit_order() -> None:
+    assert plan_updates(build_release(web=service("rows:/data", **SITE, **START_FIRST)))[0].method is Method.START_FIRST
+
+
+def test_a_router_of_3_1_0_leaves_the_update_to_compose() -> None:
+    report = {key: value for key, value in REPORT.items() if key != "Replacements"}
+    (update,) = plan_updates(build_release(web=service(**SITE)), report=report)
+    assert update.method is Method.COMPOSE
+    assert "upgrade the router" in update.describe("web")
+
+
+@pytest.mark.parametrize("status", ["created", "running", "exited"])
+def test_the_remains_of_an_interrupted_update_are_removed(status: str) -> None:
+    (update,) = plan_updates(build_release(web=service(**SITE)), replace(NEW, status=status), OLD)
+    assert (update.outdated, update.surplus) == (("old",), ("new",))

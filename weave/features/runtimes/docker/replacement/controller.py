@@ -1,0 +1,172 @@
+"""Accept replacements through the API, run each in a task of the router, and continue them after a restart.
+
+The records are in the runtime directory: they last as long as the containers run.
+"""
+
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from weave.api.errors import Conflict, NotFound
+from weave.api.replacements import Phase, ReplacementReport
+from weave.api.report import FeatureRows
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
+from weave.api.server.replies import ApiReply
+from weave.api.text.ids import short_id
+from weave.controllers.component import Component
+from weave.controllers.router_core import RouterCore
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
+from weave.defaults import MAX_PORT
+from weave.errors import LocalError
+from weave.features.runtimes.docker.engine import DockerApiClient
+from weave.features.runtimes.docker.replacement.handover import Handover
+from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
+from weave.features.runtimes.docker.replacement.state import MAX_GRACE_S, REPLACEMENT, Inspection, Replacement
+from weave.features.runtimes.docker.replacement.switch import Environment, Switch
+from weave.features.traffic.services.controller import ServiceController
+
+MAX_REPLACEMENTS = 256
+RESULT_S = 60.0
+"""How long the caller can read the result."""
+
+
+class ReplacementController:
+    """Owns the replacements of this host, and with them the standby of containers."""
+
+    def __init__(
+        self, environment: Environment, control_socket: Path, set_standby: Callable[[frozenset[str]], None]
+    ) -> None:
+        self._environment = environment
+        self._set_standby = set_standby
+        self._table = RuntimeTable(
+            control_socket, RuntimeDirectory.TABLES, "replacements", encode=REPLACEMENT.pack, decode=REPLACEMENT.unpack
+        )
+        self._replacements: dict[str, Replacement] = {}
+        self._nursery: trio.Nursery | None = None
+
+    @property
+    def component(self) -> Component:
+        """Return the task and the API of replacements."""
+        return Component(
+            name="replacements",
+            restore_state=self._load,
+            tasks=(self._run,),
+            api_operations=_api.bind(self),
+            report_rows=lambda: FeatureRows(Replacements=self.list_reports()),
+        )
+
+    def list_reports(self) -> list[ReplacementReport]:
+        """Return the replacements that run, or have just ended."""
+        return [self._replacements[key].report() for key in sorted(self._replacements)]
+
+    async def begin(self, old_id: str, new_id: str, monitor_s: int, ports: Collection[int]) -> Replacement:
+        """Begin a replacement, unless it has begun. `ports` stands in for the listeners of a removed container."""
+        if (known := self._find_repeated(old_id, new_id)) is not None:
+            return known
+        old, new = await self._require_container(old_id), await self._require_container(new_id)
+        if old.container_id == new.container_id:
+            raise LocalError("name an old container, a new container, or two different containers")
+        listening = await ContainerSockets(
+            partial(self._environment.find_netns, old.container_id)
+        ).list_listening_ports()
+        replacement = Replacement(
+            old=old.container_id,
+            new=new.container_id,
+            phase=Phase.STARTING if new_id else Phase.DRAINING,
+            monitor_s=monitor_s,
+            ports=listening.union(ports),
+            name=old.name,
+            addresses=old.addresses,
+        )
+        if (known := self._find_repeated(replacement.old, replacement.new)) is not None:
+            return known
+        self._refuse_overlap(replacement)
+        assert self._nursery is not None, "the API is served after all components have started"
+        self._save(replacement)
+        self._nursery.start_soon(self._run_replacement, replacement)
+        return replacement
+
+    def _find_repeated(self, old: str, new: str) -> Replacement | None:
+        """Return the replacement that an equal request has begun. A container can be drained more than once."""
+        known = self._replacements.get(new or old)
+        is_equal = known is not None and (known.old, known.new) == (old, new)
+        return known if known is not None and is_equal and (new or known.phase is not Phase.ENDED) else None
+
+    async def _require_container(self, container: str) -> Inspection:
+        inspection = await self._environment.inspect(container) if container else Inspection(container_id="")
+        if container and not inspection.name:
+            raise NotFound(f"Docker has no container {container[:80]!r}")
+        return inspection
+
+    def _refuse_overlap(self, replacement: Replacement) -> None:
+        running = [other for other in self._replacements.values() if other.phase is not Phase.ENDED]
+        if len(running) >= MAX_REPLACEMENTS:
+            raise Conflict(f"limit of {MAX_REPLACEMENTS} concurrent replacements reached")
+        for other in running:
+            if shared := {other.old, other.new} & {replacement.old, replacement.new} - {""}:
+                raise Conflict(f"container {short_id(min(shared))} is already being replaced; try again later")
+
+    async def _load(self) -> None:
+        for replacement in self._table.read():
+            self._save(replacement)
+
+    async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        async with trio.open_nursery() as self._nursery:
+            for replacement in self._replacements.values():
+                self._nursery.start_soon(self._run_replacement, replacement)
+            task_status.started()
+            await trio.sleep_forever()
+
+    async def _run_replacement(self, replacement: Replacement) -> None:
+        await Switch(replacement, self._environment, self._save).run()
+        result = self._replacements[replacement.key]
+        await trio.sleep(RESULT_S)
+        if self._replacements.get(replacement.key) is result:
+            del self._replacements[replacement.key]
+            self._table.delete(replacement.key.encode())
+
+    def _save(self, replacement: Replacement) -> None:
+        self._replacements[replacement.key] = replacement
+        self._table.write(replacement.key.encode(), replacement)
+        self._set_standby(frozenset(other.standby for other in self._replacements.values() if other.standby))
+
+
+def build_replacements(core: RouterCore, engine: DockerApiClient, services: ServiceController) -> Component:
+    """Build the component."""
+    environment = Environment(
+        engine=engine,
+        handover=Handover(core.containers, core.networks),
+        report_rows=core.component_registry.report_rows,
+        expedite_health_checks=services.backends.expedite_health_checks,
+    )
+    return ReplacementController(
+        environment, core.settings.socket, core.runtime_inventory.set_standby_containers
+    ).component
+
+
+_api = OperationTable[ReplacementController]("containers", timeout_s=WAIT_DEADLINE_S)
+_OLD = ArgumentSpec("old", ArgumentType.TEXT, "The Docker container to drain.", "c0ffee0c0ffe")
+_NEW = ArgumentSpec(
+    "new", ArgumentType.TEXT, "The Docker container to keep on standby until it is ready.", "5f2c9a01d4e7"
+)
+_MONITOR = ArgumentSpec(
+    "monitor", ArgumentType.DURATION, "How long `new` must run before `old` stops.", 5, maximum=MAX_GRACE_S
+)
+_PORTS = ArgumentSpec("ports", ArgumentType.TEXTS, "Without `old`: the TCP ports of the predecessor.", ("80",))
+
+
+@_api.route("PUT", "/replacements", "Begin to replace a container", "the replacement", _OLD, _NEW, _MONITOR, _PORTS)
+async def _begin_replacement(controller: ReplacementController, call: ApiCall) -> ApiReply:
+    ports = call.list_argument("ports")
+    if not all(port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= MAX_PORT for port in ports):
+        raise LocalError(f"ports must be numbers up to {MAX_PORT}")
+    old, new = call.text_argument("old") or "", call.text_argument("new") or ""
+    replacement = await controller.begin(old, new, call.int_argument("monitor") or 0, list(map(int, ports)))
+    return ApiReply(json_value=replacement.report())
+
+
+@_api.route("GET", "/replacements", "List the replacements", "those that run, or have just ended")
+async def _list_replacements(controller: ReplacementController, _call: ApiCall) -> ApiReply:
+    return ApiReply(json_value=controller.list_reports())
