@@ -1,0 +1,1 @@
+"""The bench of `weave compose`: updates, images and moves."""

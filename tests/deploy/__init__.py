@@ -1,0 +1,1 @@
+"""`weave compose` on lab hosts with Docker."""

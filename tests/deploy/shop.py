@@ -1,0 +1,81 @@
+"""A web server that takes time to start, and a client that never retries."""
+
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.deploy.operator import PROJECT
+from tests.lab.dockerd import IMAGE, Dockerd
+from weave.lab import probes
+
+APP = Path(__file__).with_name("app.py")
+PYTHON = (str(Path(sys.executable).resolve()), "-S", "/app.py")
+_DIRECTORIES = dict.fromkeys(("/usr", "/lib", "/lib64", str(Path(sys.base_prefix).resolve())))
+MOUNTS = (f"{APP}:/app.py:ro", *(f"{path}:{path}:ro" for path in _DIRECTORIES if Path(path).exists()))
+"""This machine's Python, for the image of busybox."""
+SERVICE_NAME = "shopvip"
+SETTLE_S = 60.0
+
+
+def server(version: str, start_s: float = 1, **keys: object) -> dict[str, object]:
+    """Return the Compose service of a backend of `SERVICE_NAME`."""
+    command = [*PYTHON, "serve", version, str(start_s)]
+    labels = {"weave.service": f"{SERVICE_NAME} 80"}
+    return {"image": IMAGE, "volumes": MOUNTS, "command": command, "labels": labels, **keys}
+
+
+CLIENT = {"image": IMAGE, "volumes": MOUNTS, "command": ["sleep", "1d"]}
+
+
+class Response(NamedTuple):
+    """The result of one request."""
+
+    path: str
+    is_lost: bool
+    text: str
+    """The server's version, or the error."""
+    seconds: float
+
+
+def count_lost(responses: Iterable[Response]) -> Counter[str]:
+    """Return the number of lost requests on each path."""
+    return Counter(response.path for response in responses if response.is_lost)
+
+
+class Load:
+    """The requests of the container `client`."""
+
+    def __init__(self, daemon: Dockerd, paths: Iterable[str]) -> None:
+        self._daemon = daemon
+        self._paths = set(paths)
+        self._skipped = 0
+
+    def _read(self) -> list[Response]:
+        lines = self._daemon.call("exec", f"{PROJECT}-client-1", "cat", "/load").stdout.split("\n")[:-1]
+        return [Response(path, result == "lost", text, float(s)) for path, result, text, s in map(str.split, lines)]
+
+    def wait_for_version(self, version: str) -> list[Response]:
+        """Wait until all paths return only this version, and return the responses since the previous call."""
+
+        def is_settled(responses: list[Response]) -> bool:
+            latest = responses[-10 * len(self._paths) :]
+            return {(row.path, row.text) for row in latest} == {(path, version) for path in self._paths}
+
+        responses = probes.wait_for(lambda: self._read()[self._skipped :], is_settled, f"not {version}", SETTLE_S)
+        self._skipped += len(responses)
+        return responses
+
+
+@contextmanager
+def send_load(daemon: Dockerd, *paths: str) -> Iterator[Load]:
+    """Send requests on some paths, which `tests.deploy.app` describes."""
+    client = f"{PROJECT}-client-1"
+    script = 'echo $$ > /pid; exec "$@" > /load'
+    daemon.run("exec", "--detach", client, "sh", "-c", script, "sh", *PYTHON, "load", *paths)
+    try:
+        yield Load(daemon, paths)
+    finally:
+        daemon.run("exec", client, "sh", "-c", "kill $(cat /pid); : > /load")
