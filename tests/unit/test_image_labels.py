@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from store.memory import MemoryStore
+from tests.unit.features.runtimes.docker.cached import cache_of
 from tests.unit.features.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.features.runtimes.docker import inventory
@@ -43,7 +44,7 @@ class Engine:
         self._labels = {**(image or {}), **own}
 
     async def call(self, *_segments: str, **_options: object) -> object:
-        return [{"Id": CONTAINER, "ImageID": f"sha256:{IMAGE}", "Labels": self._labels}]
+        return [{"Id": CONTAINER, "State": "running", "ImageID": f"sha256:{IMAGE}", "Labels": self._labels}]
 
     async def inspect(self, *_segments: str) -> object:
         if self._image is None:
@@ -58,8 +59,8 @@ async def list_no_rules(_command: str) -> str:
 async def test_docker(image: Labels | None, own: Labels, expected: object, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inventory, "run_iptables", list_no_rules)
     engine: Any = Engine(image, own)
-    runtimes = RuntimeInventory()
-    inventory.DockerInventory(engine, runtimes, LabelOriginRecord(engine, MemoryStore()), lambda: True, tuple)
+    runtimes, cache = RuntimeInventory(), cache_of(engine)
+    inventory.DockerInventory(cache, runtimes, LabelOriginRecord(engine, cache, MemoryStore()), lambda: True, tuple)
     [container] = await runtimes.list_containers()
     assert container.inherited_namespace_keys == expected
 

@@ -43,6 +43,7 @@ class BackendState(StrEnum):
     """The container's host does not serve."""
     RESTARTING = "restarting"
     """The container has exited, and waits for its restart policy."""
+    PAUSED = "paused"
     ISOLATED = "isolated"
     """The container shares no network with a proxy."""
     REJECTED = "rejected"

@@ -4,7 +4,7 @@
 """
 
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import Enum, IntEnum, auto
 
 from weave.model.addresses import IPAddress
 from weave.model.labels import Labels
@@ -70,6 +70,17 @@ class Health(Enum):
     HEALTHY = auto()
     STARTING = auto()
     UNHEALTHY = auto()
+
+
+class Unready(IntEnum):
+    """Why a running container should get no requests. Of two reasons, the later in this list counts."""
+
+    UNHEALTHY = auto()
+    """The runtime's health check fails. A service has a health check of its own instead."""
+    PAUSED = auto()
+    """The kernel accepts connections, but no process answers. Without a ready replica, the requests wait."""
+    STANDBY = auto()
+    """An update replaces the container, or is about to replace another container with it. It is drained."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,7 +24,8 @@ from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
 from tests.unit.features.policy.policy_set.replicas import make_replica, receive
 from tests.unit.features.policy.policy_set.supervised_host import Host as PolicyHost
-from tests.unit.features.runtimes.docker.labelled_container import CONTAINER, FakeContainers, FakeEngine
+from tests.unit.features.runtimes.docker.cached import cache_of
+from tests.unit.features.runtimes.docker.labelled_container import FakeContainers, labelled
 from tests.unit.features.runtimes.secondary import test_pods
 from tests.unit.features.traffic.external_ips import test_dnat
 from tests.unit.features.traffic.services.host import Host as ServiceHost
@@ -45,6 +46,7 @@ from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, restore_component_states, start_component_tasks
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
+from weave.controllers.containers.runtime_labels import LabelledServices
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.hosts import controller as hosts
 from weave.controllers.links.direct import DirectRoutingController
@@ -65,7 +67,6 @@ from weave.features.policy.policy_set.hosts import PolicyHostsClient
 from weave.features.policy.policy_set.state import Author, PolicySet, apply_change
 from weave.features.policy.policy_set.storage import ReplicaStorage
 from weave.features.runtimes.docker.controller import DockerIntegration
-from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
 from weave.features.runtimes.published_ports import controller as podman_ports
@@ -240,8 +241,8 @@ async def test_a_member_with_weaker_protection(
 
 
 async def test_a_service_label_without_a_port() -> None:
-    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), AsyncHook())
-    await labels.handle_event(ContainerEvent("start", CONTAINER, attribute_keys=frozenset(["weave.service"])))
+    labels = ServiceLabelController(cache_of(None), LabelledServices(FakeContainers(), AsyncHook()))
+    await labels.define_service(labelled("shop"))
     unused: dict[str, Any] = {field.name: None for field in fields(DockerIntegration)}
     docker = DockerIntegration(**unused | {"service_labels": labels, "hairpin_rule": HairpinRule(is_enabled=False)})
     assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())

@@ -18,7 +18,8 @@ from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import TraceContext
 from weave.diagnosis.trace.steps import trace_steps
-from weave.features.runtimes.docker.inventory import parse_container
+from weave.features.runtimes.docker.container import parse_container
+from weave.features.runtimes.docker.inventory import to_runtime_container
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 HOST = HostNetnsFacts(docker_rules(), route_to_external_ip=RouteLookup("eth0"))
@@ -105,7 +106,7 @@ def test_a_container_that_is_not_on_the_network_is_explained(
         "Labels": {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"},
         "NetworkSettings": {"Networks": {network: {}}},
     }
-    containers = [parse_container(entry, ["shop_default"], has_userland_proxy=True)]
+    containers = [to_runtime_container(parse_container(entry), ["shop_default"], has_userland_proxy=True)]
     assert [finding.code for finding in absent_container_findings("h2", name, containers, attached)] == expected
     assert not [*absent_container_findings("h2", "blog/db", containers, attached)]
 
@@ -116,4 +117,4 @@ def test_a_container_that_is_not_on_the_network_is_explained(
 )
 def test_a_stopped_container_is_a_site_only_if_its_labels_are_enabled(labels, is_site):
     entry = {"Id": "id", "Names": ["/migrate"], "State": "exited", "Labels": labels}
-    assert parse_container(entry, has_userland_proxy=True).has_site_labels == is_site
+    assert to_runtime_container(parse_container(entry), has_userland_proxy=True).has_site_labels == is_site

@@ -13,7 +13,8 @@ from weave.diagnosis.findings.policy_coverage import (
     select_ungoverned_links,
     ungoverned_link_findings,
 )
-from weave.features.runtimes.docker.inventory import parse_container
+from weave.features.runtimes.docker.container import parse_container
+from weave.features.runtimes.docker.inventory import to_runtime_container
 from weave.features.runtimes.podman.inventory import list_podman_containers
 from weave.model.runtime_containers import PublishedPort, RuntimeContainer
 from weave.netlink.replies import NetworkDevice
@@ -47,12 +48,13 @@ def test_an_interface_is_broken_only_if_a_policy_selects_its_container() -> None
 def docker_container(name: str, mode: str, *ports: object) -> RuntimeContainer:
     entry = {
         "Id": name,
+        "State": "running",
         "Names": [f"/other/{name}-link", f"/{name}"],
         "HostConfig": {"NetworkMode": mode},
         "NetworkSettings": {"Networks": {} if ":" in mode else {mode: {}}},
         "Ports": ports,
     }
-    return parse_container(entry, has_userland_proxy=True)
+    return to_runtime_container(parse_container(entry), has_userland_proxy=True)
 
 
 def test_a_docker_container_is_outside_weave_if_it_has_other_connectivity() -> None:

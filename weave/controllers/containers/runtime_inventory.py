@@ -1,17 +1,17 @@
 """`RuntimeInventory`: what Docker and Podman know about this host's containers.
 
-The runtimes register here, and the check, sites, DNS and CNI ADD read here. The lists are read on demand, so a
-check sees the current state, and a host without sites polls no runtime. Runtimes push the health of their containers.
+The runtimes register here, and the check, sites, DNS and CNI ADD read here. Docker answers from its cache, and
+Podman on demand. `unready_containers` is the one answer to whether a container takes requests.
 """
 
-from collections.abc import Awaitable, Collection, Sequence
+from collections.abc import Awaitable, Collection, Mapping, Sequence
 from pathlib import Path
 
 from weave.api.findings import Finding
 from weave.hooks import Hook, QueryHook
 from weave.model.bridge_services import BridgeServices
 from weave.model.labels import Labels
-from weave.model.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer
+from weave.model.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer, Unready
 
 
 class RuntimeInventory:
@@ -31,13 +31,12 @@ class RuntimeInventory:
         """A source returns the containers with the host IPs to which weave restricts their published ports."""
         self.on_changed = Hook[[]]()
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
-        self.on_health_reported = Hook[[]]()
-        self.standby_containers = frozenset[str]()
-        """The containers that get no requests through DNS, sites and services, because of a replacement."""
-        self.on_standby_changed = Hook[[]]()
+        self.unready_containers: Mapping[str, Unready] = {}
+        """The containers that DNS, sites and services avoid, by id. All other attached containers take requests."""
+        self.on_readiness_changed = Hook[[]]()
         self.bridge_services: BridgeServices = ()
         self.on_bridge_services_changed = Hook[[]]()
-        self._unhealthy_by_runtime: dict[str, frozenset[str]] = {}
+        self._unready_by_source: dict[str, Mapping[str, Unready]] = {}
 
     async def list_containers(self, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
         """Return the containers, on the weave network or not, with the labels that policies can select on."""
@@ -58,21 +57,14 @@ class RuntimeInventory:
         pending = self.label_sources.first_result(container, netns)
         return {} if pending is None else await pending
 
-    @property
-    def unhealthy_containers(self) -> frozenset[str]:
-        """Return the ids of the containers that fail their runtime's health check."""
-        return frozenset[str]().union(*self._unhealthy_by_runtime.values())
-
-    def set_unhealthy_containers(self, runtime: str, containers: frozenset[str]) -> None:
-        """Replace the unhealthy containers of one runtime."""
-        self._unhealthy_by_runtime[runtime] = containers
-        self.on_health_reported()
-
-    def set_standby_containers(self, containers: frozenset[str]) -> None:
-        """Replace the containers that are on standby."""
-        if containers != self.standby_containers:
-            self.standby_containers = containers
-            self.on_standby_changed()
+    def set_unready_containers(self, source: str, reasons: Mapping[str, Unready]) -> None:
+        """Replace what one source, such as a runtime, reports."""
+        if reasons == self._unready_by_source.get(source):
+            return
+        self._unready_by_source[source] = dict(reasons)
+        reports = (report for reported in self._unready_by_source.values() for report in reported.items())
+        self.unready_containers = dict(sorted(reports))
+        self.on_readiness_changed()
 
     def set_bridge_services(self, services: BridgeServices) -> None:
         """Replace the IPs of the Compose services that are in no weave network."""

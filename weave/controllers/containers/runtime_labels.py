@@ -126,10 +126,6 @@ class LabelledServices:
         """Drop the warning about a container."""
         self._warnings_by_container.pop(container, None)
 
-    def forget_all(self) -> None:
-        """Drop all warnings."""
-        self._warnings_by_container.clear()
-
     def list_subnets(self, container: str) -> list[IPNetwork]:
         """Return the subnets in which a container is attached."""
         subnets = {

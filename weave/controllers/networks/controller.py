@@ -66,8 +66,7 @@ class NetworkController:
         self._endpoint_publisher = endpoint_publisher
         self._list_remote_endpoints = remote_endpoints
         self._runtime_inventory = runtime_inventory
-        runtime_inventory.on_health_reported.subscribe(self._publish_unhealthy_container_ips)
-        runtime_inventory.on_standby_changed.subscribe(self._publish_unhealthy_container_ips)
+        runtime_inventory.on_readiness_changed.subscribe(self._publish_unhealthy_container_ips)
         if name_registrar.is_enabled:
             registry.on_changed.subscribe(name_registrar.record_store.networks_changed)
 
@@ -99,8 +98,8 @@ class NetworkController:
         self._publish_unhealthy_container_ips()
 
     def _publish_unhealthy_container_ips(self) -> None:
-        """Publish the IPs that DNS omits: those of unhealthy or standby containers, and the further IPs of others."""
-        containers = self._runtime_inventory.unhealthy_containers | self._runtime_inventory.standby_containers
+        """Publish the IPs that DNS omits: those of unready containers, and the further IPs of others."""
+        containers = self._runtime_inventory.unready_containers
         endpoints = (
             self._endpoint_publisher.local_endpoints()
             if containers or self.previous_addresses.list_container_names()

@@ -10,9 +10,10 @@ from weave.api.sites import BackendState, SiteBackendReport, SiteReport, SitesRe
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import IPAddress, ip_address
 
-FAILING_STATES = (BackendState.UNHEALTHY, BackendState.RESTARTING)
+FAILING_STATES = (BackendState.UNHEALTHY, BackendState.RESTARTING, BackendState.PAUSED)
 REMEDY_BY_STATE: Mapping[str, str] = {
     BackendState.RESTARTING: "to see why the container exits, read its log with `docker logs`",
+    BackendState.PAUSED: "resume the container with `docker unpause`",
     BackendState.ISOLATED: codes.SITE_NO_SHARED_NETWORK.remedy,
 }
 

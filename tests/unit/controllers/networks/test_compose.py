@@ -15,7 +15,7 @@ from weave.controllers.networks.compose import (
     duplicate_volume_findings,
     find_unrelated_services,
 )
-from weave.features.runtimes.docker.engine import read_container_labels
+from weave.features.runtimes.docker.container import parse_container
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
@@ -25,7 +25,9 @@ VOLUME = {"Type": "volume", "Destination": "/data", "RW": True}
 
 
 def docker_labels(labels: Labels, *mounts: object) -> Labels:
-    return labels_for_policy_selectors(read_container_labels({"Labels": labels, "Mounts": mounts}))
+    return labels_for_policy_selectors(
+        parse_container({"Id": "c1", "Labels": labels, "Mounts": mounts}).labels_with_volume
+    )
 
 
 def database(host: int, subnet: int = 7, labels: Labels | None = None) -> Endpoint:

@@ -7,8 +7,6 @@ import json
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-import trio
-
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
@@ -22,12 +20,10 @@ from weave.model.policy_labels import has_policy_labels
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.05
-RESYNC_S = 30.0
-"""Docker sends the event of `docker network connect` before it updates its list of containers."""
 
 
 class BridgeServiceTracker:
-    """Sets `RuntimeInventory.bridge_services` after each of Docker's events."""
+    """Sets `RuntimeInventory.bridge_services` after each change of Docker's containers."""
 
     def __init__(
         self,
@@ -63,7 +59,6 @@ class BridgeServiceTracker:
         if any(has_policy_labels(attachment.labels) for attachment in self._list_attachments()):
             containers = await self._inventory.list_details()
             services = find_bridge_services(containers, {row.container for row in self._list_attachments()})
-            self.reconciler.trigger_at(trio.current_time() + RESYNC_S)
         if services != self._inventory.bridge_services:
             self._inventory.set_bridge_services(services)
             self._copy.write(b"docker", services)

@@ -19,11 +19,12 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.containers.runtime_labels import DefineService
+from weave.controllers.containers.runtime_labels import DefineService, LabelledServices
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.features.runtimes.docker.bridge_names import BridgeNameTracker
 from weave.features.runtimes.docker.bridge_services import BridgeServiceTracker
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.features.runtimes.docker.connectivity.gwbridge import GwbridgeCreator, list_reserved_subnets
 from weave.features.runtimes.docker.daemon import DockerDaemon
@@ -69,6 +70,7 @@ class DockerIntegration:
 
     api_socket: Path
     daemon: DockerDaemon
+    cache: ContainerCache
     driver: DockerDriver
     failures: DockerFailures
     dns_controller: DockerDnsController
@@ -80,7 +82,6 @@ class DockerIntegration:
     network_controller: NetworkController
     hairpin_rule: HairpinRule
     forward_policy: ForwardPolicyManager
-    bridge_names: BridgeNameTracker
     bridge_services: BridgeServiceTracker
     label_origins: LabelOriginRecord
     connectivity: ConnectivityController
@@ -104,7 +105,7 @@ class DockerIntegration:
 
     async def remove_networks(self, *, force: bool, including_gateway: bool = False) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
-        lines = await remove_networks(self.daemon, self.network_controller.registry, force=force)
+        lines = await remove_networks(self.daemon, self.cache, self.network_controller.registry, force=force)
         if self.event_watcher.is_connected:
             await self.hairpin_rule.remove()
             if including_gateway:
@@ -113,7 +114,7 @@ class DockerIntegration:
 
     async def _start_failed_containers(self) -> None:
         if self.event_watcher.is_connected:
-            await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container_name)
+            await start_failed_containers(self.daemon, self.cache, self.ipam_driver.set_starting_container_name)
 
     async def guard_forwarding(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Set Docker's FORWARD policy if a VIP enables IP forwarding while Docker is still starting."""
@@ -142,24 +143,9 @@ class DockerIntegration:
         async def trigger_late_start() -> None:
             late_start.trigger()
 
-        self.event_watcher.on_connected.subscribe(
-            trigger_late_start,
-            self.dns_controller.refresh_all_names,
-            self.reattacher.reattach_all,
-            self.secondary_networks.connect_labelled_containers,
-            self.service_labels.define_labelled_services,
-            self.hairpin_rule.recheck_after_docker_restart,
-        )
-        self.driver.on_identified.subscribe(self.service_labels.define_service_from_label)
-        self.event_watcher.on_event.subscribe(
-            self.driver.handle_event,
-            self.dns_controller.handle_event,
-            self.reattacher.handle_event,
-            self.secondary_networks.handle_event,
-            self.service_labels.handle_event,
-        )
+        self.event_watcher.on_connected.subscribe(trigger_late_start, self.hairpin_rule.recheck_after_docker_restart)
         async with trio.open_nursery() as nursery:
-            await nursery.start(self.bridge_names.reconciler.run)
+            await nursery.start(self.cache.run)
             await nursery.start(self.bridge_services.reconciler.run)
             for task in (self.dns_controller.run, self.driver.run, late_start.run, self.event_watcher.run):
                 await nursery.start(task)
@@ -195,44 +181,33 @@ def build_docker_integration(
     secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
-    build_connectivity: Callable[[DockerDaemon], ConnectivityController],
+    build_connectivity: Callable[[DockerDaemon, ContainerCache], ConnectivityController],
 ) -> DockerIntegration:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
     process = DaemonProcess(api_socket)
     engine = DockerApiClient(api_socket, process.is_accepting)
     watcher = DockerEventWatcher(engine)
-    watcher.on_changed.subscribe(process.mark_serving)
     hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
     daemon = DockerDaemon(engine, lambda: watcher.is_connected, process.is_new)
-    names = DockerDnsController(engine, containers, name_registrar, networks.dns_interceptor)
+    cache = ContainerCache(daemon)
+    names = DockerDnsController(cache, containers, name_registrar, networks.dns_interceptor)
+    cache.on_renamed.subscribe(names.refresh_names)
     addresses = DockerIpamDriver(
-        address_manager=address_manager, networks=networks, daemon=daemon, containers=containers
+        address_manager=address_manager, networks=networks, daemon=daemon, cache=cache, containers=containers
     )
     policy = ForwardPolicyManager(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
-    watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.ensure_rules_loaded)
-    connectivity = build_connectivity(daemon)
-    watcher.on_connected.subscribe(connectivity.handle_connected)
-    watcher.on_event.subscribe(connectivity.handle_event)
-    bridge_names = BridgeNameTracker(daemon, networks)
-    watcher.on_connected.subscribe(bridge_names.resync)
-    watcher.on_event.subscribe(bridge_names.handle_event)
-    label_origins = LabelOriginRecord(engine, store)
-    inventory = DockerInventory(
-        engine, runtime_inventory, label_origins, lambda: watcher.is_connected, networks.registry.docker_network_names
-    )
-    watcher.on_changed.subscribe(runtime_inventory.on_changed)
-    watcher.on_connected.subscribe(inventory.resync_health, inventory.resync_label_origins)
-    watcher.on_event.subscribe(inventory.handle_event, inventory.track_label_origin)
+    connectivity = build_connectivity(daemon, cache)
+    BridgeNameTracker(cache, networks)
+    label_origins = LabelOriginRecord(engine, cache, store)
+    network_names = networks.registry.docker_network_names
+    DockerInventory(cache, runtime_inventory, label_origins, daemon.is_serving_api, network_names)
     provisioner = NetworkProvisioner(daemon, networks)
-    failures = DockerFailures(
-        daemon, provisioner.unusable_networks, networks.registry.docker_network_names, networks.network_reports
-    )
+    failures = DockerFailures(daemon, cache, provisioner.unusable_networks, network_names, networks.network_reports)
     runtime_inventory.failure_sources.subscribe(failures.list_findings)
-    watcher.on_event.subscribe(failures.handle_event)
-    watcher.on_received.subscribe(failures.track_reloads)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,
+        cache=cache,
         address_manager=address_manager,
         containers=containers,
         datapath=datapath,
@@ -245,28 +220,39 @@ def build_docker_integration(
         policy_labels=PolicyLabelRecord(store, is_outdated=is_state_outdated),
         gateways=gateways,
     )
-    watcher.on_changed.subscribe(driver.identify_containers)
     reserved_subnets = partial(list_reserved_subnets, networks.subnet_allocator.ipam_ranges, settings.resolv_conf)
     driver.on_gwbridge_needed.subscribe(GwbridgeCreator(daemon, reserved_subnets).ensure)
-    secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)
+    reattacher = ContainerReattacher(store, cache, containers, datapath)
+    secondary_networks = DockerSecondaryNetworks(store, cache, secondary_interfaces)
     secondary_interfaces.on_attached.subscribe(secondary_networks.handle_attach)
+    service_labels = ServiceLabelController(cache, LabelledServices(containers, define_service))
+    driver.on_identified.subscribe(service_labels.define_service)
+    watcher.on_stream_opened.subscribe(process.mark_serving, cache.handle_connected, connectivity.handle_connected)
+    watcher.on_connected.subscribe(
+        policy.on_docker_started, networks.isolation.ensure_rules_loaded, reattacher.update_stored_specs
+    )
+    watcher.on_event.subscribe(
+        cache.handle_event, connectivity.handle_event, failures.handle_event, failures.track_reloads
+    )
     return DockerIntegration(
-        api_socket,
-        daemon,
-        driver,
-        failures,
-        names,
-        ContainerReattacher(store, engine, containers, datapath),
-        secondary_networks,
-        ServiceLabelController(engine, containers, define_service),
-        watcher,
-        addresses,
-        networks,
-        hairpin,
-        policy,
-        bridge_names,
-        BridgeServiceTracker(runtime_inventory, containers.attachments, lambda: watcher.is_connected, settings.socket),
-        label_origins,
-        connectivity,
-        datapath.wait_until_forwarding_enabled,
+        api_socket=api_socket,
+        daemon=daemon,
+        cache=cache,
+        driver=driver,
+        failures=failures,
+        dns_controller=names,
+        reattacher=reattacher,
+        secondary_networks=secondary_networks,
+        service_labels=service_labels,
+        event_watcher=watcher,
+        ipam_driver=addresses,
+        network_controller=networks,
+        hairpin_rule=hairpin,
+        forward_policy=policy,
+        bridge_services=BridgeServiceTracker(
+            runtime_inventory, containers.attachments, daemon.is_serving_api, settings.socket
+        ),
+        label_origins=label_origins,
+        connectivity=connectivity,
+        wait_until_forwarding_enabled=datapath.wait_until_forwarding_enabled,
     )

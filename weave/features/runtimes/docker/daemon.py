@@ -1,4 +1,4 @@
-"""Query Docker's networks and containers, and track whether the daemon is responsive.
+"""Query Docker's networks, and track whether the daemon is responsive.
 
 A starting Docker daemon starts containers with `restart: always` before it serves its API, and it waits for the weave
 driver while it does so. The timeout is therefore short until the daemon serves its API. After a timeout, a circuit
@@ -14,14 +14,12 @@ from typing import Any
 
 import trio
 
-from weave.controllers.networks.compose import ComposeServiceDigests, digest_compose_service
-from weave.errors import EnvironmentFailure, LocalError
+from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.features.runtimes.docker.engine import (
     DockerApiClient,
     JoiningContainer,
     RequestTimeout,
-    read_container_labels,
     translate_parse_errors,
 )
 from weave.features.runtimes.docker.network_store import read_requested_gateways
@@ -83,54 +81,6 @@ class DockerNetworkInfo:
             for text in (pool.get("Gateway"), *(pool.get("AuxiliaryAddresses") or {}).values())
             if text
         )
-
-
-@dataclass(frozen=True, slots=True)
-class ListedEndpoint:
-    """A running container's interface in one network."""
-
-    endpoint_id: str
-    network_id: str
-    mac: str
-
-
-@dataclass(frozen=True, slots=True)
-class DockerContainerInfo:
-    """A container as Docker lists it."""
-
-    container_id: str
-    name: str
-    is_running: bool
-    labels: Mapping[str, str]
-    network_names: frozenset[str]
-    """The names of the networks that the container is connected to."""
-    endpoints: tuple[ListedEndpoint, ...]
-    static_ips: tuple[IPAddress, ...]
-    """The static IPs in the container's configuration."""
-    image: str = ""
-    """The image's name, or its id if the name now belongs to another image."""
-    image_id: str = ""
-    command: str = ""
-    network_mode: str = ""
-    """The name or id of the first network with which the container was created."""
-    is_restarting: bool = False
-    status: str = ""
-    """Docker's description of the state, such as `Restarting (1) 5 seconds ago`."""
-
-    @property
-    def endpoint_ids(self) -> frozenset[str]:
-        """Return the ids of the container's endpoints."""
-        return frozenset(endpoint.endpoint_id for endpoint in self.endpoints)
-
-    @property
-    def compose_service_digests(self) -> ComposeServiceDigests | None:
-        """Return the Compose service of a running container, with the digests of its configuration."""
-        name, config_hash, is_one_off = (
-            self.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash", "oneoff")
-        )
-        if not name or not self.is_running or is_one_off == "True":
-            return None
-        return digest_compose_service(name, config_hash, self.image, self.image_id, self.command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,18 +253,6 @@ class DockerDaemon:
         self._data_root = str(info.get("DockerRootDir", ""))
         return info
 
-    async def list_containers(self) -> list[DockerContainerInfo] | None:
-        """Return all containers, including stopped containers; None if Docker is unresponsive."""
-        listed = await self.request_if_responsive("GET", "containers", "json", query={"all": "1"})
-        with translate_parse_errors("containers"):
-            return None if not isinstance(listed, list) else [_parse_container_info(entry) for entry in listed]
-
-    async def read_containers(self) -> list[DockerContainerInfo]:
-        """Return the running containers, even if the circuit breaker is open; raise `EnvironmentFailure`."""
-        listed = await self.engine.call("GET", "containers", "json", deadline_s=SERVING_TIMEOUT_S)
-        with translate_parse_errors("containers"):
-            return [_parse_container_info(entry) for entry in listed]  # type: ignore[attr-defined]
-
     async def find_joining_container(self, network: str, endpoint: str) -> JoiningContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
 
@@ -349,39 +287,3 @@ def parse_network_info(description: Mapping[str, Any]) -> DockerNetworkInfo:
 def _parse_address_pool(pool: Mapping[str, Any]) -> DefaultAddressPool:
     """Parse a pool. Docker ignores the host bits of its base, and lists them before version 27."""
     return DefaultAddressPool(parse_ip_interface(str(pool["Base"])).network, int(pool["Size"]))
-
-
-def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo:
-    networks = (description.get("NetworkSettings") or {}).get("Networks") or {}
-    attached = list(networks.values())
-    static_ips = []
-    for config in [endpoint.get("IPAMConfig") or {} for endpoint in attached]:
-        for text in (config.get("IPv4Address"), config.get("IPv6Address")):
-            with suppress(LocalError):
-                static_ips += [parse_address(text)] if text else []
-    return DockerContainerInfo(
-        container_id=str(description.get("Id", "")),
-        name=min(
-            (str(name).removeprefix("/") for name in description.get("Names") or ("",)), key=_is_legacy_link_alias
-        ),
-        is_running=description.get("State") in ("running", "paused"),
-        labels=read_container_labels(description),
-        network_names=frozenset(networks),
-        endpoints=tuple(
-            ListedEndpoint(*(str(endpoint.get(key) or "") for key in ("EndpointID", "NetworkID", "MacAddress")))
-            for endpoint in attached
-            if endpoint.get("EndpointID")
-        ),
-        static_ips=tuple(static_ips),
-        image=str(description.get("Image") or ""),
-        image_id=str(description.get("ImageID") or ""),
-        command=str(description.get("Command") or ""),
-        network_mode=str((description.get("HostConfig") or {}).get("NetworkMode") or ""),
-        is_restarting=description.get("State") == "restarting",
-        status=str(description.get("Status") or ""),
-    )
-
-
-def _is_legacy_link_alias(name: str) -> bool:
-    """Return whether a name is a legacy link alias, such as `web/db`, rather than the container's name."""
-    return "/" in name

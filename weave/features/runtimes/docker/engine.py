@@ -18,8 +18,8 @@ import trio
 
 from weave.api.http1 import HttpResponse, encode_request, request_path
 from weave.api.http_client import fetch_response
-from weave.controllers.containers.runtime_labels import with_volume_label
 from weave.errors import EnvironmentFailure, LocalError, RemoteError
+from weave.features.runtimes.docker.container import parse_container
 
 DEADLINE_S = 5.0
 START_DEADLINE_S = 60.0
@@ -82,13 +82,14 @@ class DockerApiClient:
         if not isinstance(listed, list) or len(listed) != 1:
             raise EnvironmentFailure(f"Docker has no container named {name}")
         with translate_parse_errors(f"container {name}"):
+            container = parse_container(listed[0])
             return JoiningContainer(
-                container_id=str(listed[0]["Id"]),
+                container_id=container.container_id,
                 name=name,
-                labels=read_container_labels(listed[0]),
+                labels=container.labels_with_volume,
                 mac=str(matches[0].get("MacAddress") or "") or None,
                 addresses=tuple(str(matches[0][key]) for key in ("IPv4Address", "IPv6Address") if matches[0].get(key)),
-                is_running=listed[0].get("State") == "running",
+                is_running=container.is_running,
                 is_network_internal=bool(description.get("Internal")),
                 network_name=str(description.get("Name") or ""),
                 network_options=dict(description.get("Options") or {}),
@@ -177,38 +178,6 @@ def translate_parse_errors(subject: str) -> Iterator[None]:
             f"cannot parse Docker's response about {subject} ({exc!r}); check that Docker, and "
             "not another server, listens on the socket"
         ) from exc
-
-
-async def list_container_ids(engine: DockerApiClient, **filters: str) -> list[str]:
-    """Return the ids of the running containers that match Docker's filters, such as `label`."""
-    query = {"filters": json.dumps({key: [value] for key, value in filters.items()})}
-    listed = await engine.call("GET", "containers", "json", query=query)
-    with translate_parse_errors("the list of containers"):
-        return [str(entry["Id"]) for entry in listed]  # type: ignore[attr-defined]
-
-
-def read_container_labels(entry: Mapping[str, Any]) -> Mapping[str, str]:
-    """Return the labels in an entry of Docker's container list, with the mark of a container that has a volume."""
-    mounts = [mount for mount in entry.get("Mounts") or () if mount.get("Type") in ("volume", "bind")]
-    return with_volume_label(
-        dict(entry.get("Labels") or {}), [str(mount.get("Destination")) for mount in mounts if mount.get("RW")]
-    )
-
-
-def netns_owner_in_list(entry: Mapping[str, Any]) -> str:
-    """Return the container whose network namespace an entry of `GET /containers/json` shares; empty if none."""
-    kind, _, owner = str((entry.get("HostConfig") or {}).get("NetworkMode") or "").partition(":")
-    return owner if kind == "container" else ""
-
-
-def container_name_in_list(entry: Mapping[str, Any]) -> str:
-    """Return the name in an entry of Docker's container list. A legacy link adds names such as /OTHER/ALIAS."""
-    return str(min(entry.get("Names") or [entry["Id"][:12]], key=lambda name: name.count("/"))).strip("/")
-
-
-def container_display_name(description: Mapping[str, Any], container: str) -> str:
-    """Return the name in Docker's description of a container, or else its short id."""
-    return str(description.get("Name") or container[:12]).strip("/")
 
 
 def _socket_peer_pid(stream: trio.SocketStream) -> int:

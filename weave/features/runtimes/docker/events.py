@@ -1,12 +1,12 @@
 """Watch the container events of the Docker daemon, and reconnect after the daemon restarts.
 
 The response body is one JSON object per line until the daemon exits. Docker does not replay missed events, so each
-subscriber resyncs all containers whenever the watch connects.
+subscriber resyncs whenever the watch connects.
 """
 
 import json
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -24,12 +24,13 @@ from weave.logs import fields
 log = logging.getLogger("weave.docker")
 
 
-HEALTH_STATUS = "health_status"
-EXITS = ("die", "stop")
-"""A container that is stopped while it waits for a restart causes only the event `stop`."""
 SIGNAL = "kill"
 """Docker has sent a signal to a container, which may keep running."""
-KINDS = ("create", "start", "rename", "destroy", SIGNAL, *EXITS, "connect", "disconnect", HEALTH_STATUS)
+KINDS = (
+    *("create", "start", "rename", "update", "pause", "unpause", "health_status"),
+    *(SIGNAL, "die", "stop", "destroy", "connect", "disconnect"),
+)
+"""A container that is stopped while it waits for a restart causes only the event `stop`."""
 RETRY_S = 2.0
 STOPPING_S = 1.0
 """The timeout for a response from a daemon that may be shutting down."""
@@ -47,23 +48,19 @@ class ContainerEvent:
     """The container's id; empty for a network event without a container."""
     network: str = ""
     """The network's id, in a network event."""
-    attribute_keys: frozenset[str] = frozenset()
-    """The keys of a container event's attributes, which include the container's labels. They save an inspection."""
     signal: str = ""
     """The signal's number, in the event `kill`."""
 
 
 class DockerEventWatcher:
-    """Watches Docker's events and calls the subscribers for each event, sequentially."""
+    """Watches Docker's events, and calls the subscribers for each event."""
 
     def __init__(self, engine: DockerApiClient) -> None:
         self.on_connected = AsyncHook[[]]()
         """Called whenever the watch connects: at startup, and after each restart of the daemon."""
-        self.on_event = AsyncHook[[ContainerEvent]]()
-        self.on_received = Hook[[ContainerEvent]]()
-        """Called for every event. `on_event` omits signals and exits."""
-        self.on_changed = Hook[[]]()
-        """Called when the watch connects, and for every event except a signal."""
+        self.on_stream_opened = Hook[[]]()
+        """Called before `on_connected`, without any delay after `is_connected` has become true."""
+        self.on_event = Hook[[ContainerEvent]]()
         self.is_connected = False
         """Docker serves its API, and so has finished starting its containers."""
         self._engine = engine
@@ -83,28 +80,23 @@ class DockerEventWatcher:
         version = await self._engine.negotiate_api_version()
         async with open_event_stream(self._engine, version) as events:
             self.is_connected = True
-            self.on_changed()
-            for resync in self.on_connected:
-                await _call_subscriber(resync)
+            self.on_stream_opened()
+            await call_subscribers(self.on_connected)
             async for event in events:
-                self.on_received(event)
-                if event.action == SIGNAL:
-                    continue
                 if event.action == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
                     await self._engine.negotiate_api_version(STOPPING_S)
-                self.on_changed()
-                for call in self.on_event if event.action not in EXITS else ():
-                    await _call_subscriber(call, event)
+                self.on_event(event)
 
 
-async def _call_subscriber(call: Callable[..., Awaitable[None]], *arguments: object) -> None:
-    """Call one subscriber. Log its failure, which must not affect the other subscribers."""
-    try:
-        await call(*arguments)
-    except (WeaveError, trio.TooSlowError) as exc:
-        log.warning("cannot process a Docker container event", extra=fields(reason=exc))
-    except Exception:  # a supervisor: an unexpected response from Docker must not crash the router
-        log.exception("internal error while processing a Docker container event")
+async def call_subscribers(hook: Iterable[Callable[..., Awaitable[object]]], *arguments: object) -> None:
+    """Call all subscribers, one at a time. Log a failure, which must not affect the other subscribers."""
+    for subscriber in hook:
+        try:
+            await subscriber(*arguments)
+        except (WeaveError, trio.TooSlowError) as exc:
+            log.warning("cannot process a Docker container event", extra=fields(reason=exc))
+        except Exception:  # a supervisor: an unexpected response from Docker must not crash the router
+            log.exception("internal error while processing a Docker container event")
 
 
 @asynccontextmanager
@@ -143,6 +135,5 @@ def parse_event(line: bytes) -> ContainerEvent:
         actor = event["Actor"]
         if event.get("Type") == "network":
             return ContainerEvent(f"network-{kind}", str(actor["Attributes"].get("container", "")), str(actor["ID"]))
-        attributes = dict(actor.get("Attributes") or ())
-        signal = str(attributes.get("signal", "")) if kind == SIGNAL else ""
-        return ContainerEvent(kind, str(actor["ID"]), attribute_keys=frozenset(attributes), signal=signal)
+        signal = str((actor.get("Attributes") or {}).get("signal", "")) if kind == SIGNAL else ""
+        return ContainerEvent(kind, str(actor["ID"]), signal=signal)

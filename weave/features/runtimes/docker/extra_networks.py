@@ -19,14 +19,8 @@ from weave.cni.reading import decode_cni_config
 from weave.cni.selections import assign_interface_names, parse_network_selections
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
-from weave.features.runtimes.docker.engine import (
-    DockerApiClient,
-    NoSuchObject,
-    container_display_name,
-    list_container_ids,
-    translate_parse_errors,
-)
-from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
 from weave.features.runtimes.docker.reattach import DOCKER_ID, Key
 from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.features.runtimes.secondary.records import ContainerCniContext, SecondaryInterfaceRecord
@@ -52,17 +46,19 @@ class DockerSecondaryNetworks:
     def __init__(
         self,
         store: Store,
-        engine: DockerApiClient,
+        cache: ContainerCache,
         secondary_interfaces: SecondaryInterfaceController,
         directory: Path = DIRECTORY,
     ) -> None:
         """`directory` contains the CNI configurations of the networks."""
         self._store = store
-        self._engine = engine
         self._secondary_interfaces = secondary_interfaces
         self._cni_config_directory = directory
         self._stored_interfaces: dict[Key, SecondaryInterfaceSpec] = {}
         """The interfaces that `weave attach --plugin` created."""
+        cache.on_started.subscribe(self._connect_container)
+        cache.on_removed.subscribe(self._remove_interfaces)
+        cache.stored_id_sources.subscribe(lambda: [container for container, _ in self._stored_interfaces])
 
     async def load_stored_interfaces(self) -> None:
         """Load the containers' secondary interfaces from the state file after a restart of the router."""
@@ -81,36 +77,18 @@ class DockerSecondaryNetworks:
             await self._store.commit([INTERFACES.delete(key)])
             del self._stored_interfaces[key]
 
-    async def handle_event(self, event: ContainerEvent) -> None:
-        """Create the secondary interfaces of a container that has started, or delete those of a removed container."""
-        has_stored_interfaces = any(container == event.container for container, _ in self._stored_interfaces)
-        if event.action == "start" and (LABEL in event.attribute_keys or has_stored_interfaces):
-            await self._connect_container(event.container)
-        elif event.action == "destroy":
-            await self._secondary_interfaces.remove(event.container, owner="")
-            await self.handle_detach(event.container)
+    async def _remove_interfaces(self, container: str) -> None:
+        await self._secondary_interfaces.remove(container, owner="")
+        await self.handle_detach(container)
 
-    async def connect_labelled_containers(self) -> None:
-        """Create the secondary interfaces of the containers whose start events were missed."""
-        labelled = set(await list_container_ids(self._engine, label=LABEL))
-        for container in sorted(labelled | {container for container, _ in self._stored_interfaces}):
-            await self._connect_container(container)
-
-    async def _connect_container(self, container: str) -> None:
+    async def _connect_container(self, started: DockerContainer) -> None:
+        container, label = started.container_id, started.labels.get(LABEL, "")
         stored = [extra for key, extra in self._stored_interfaces.items() if key[0] == container]
+        if not (label or stored):
+            return
+        place = ContainerCniContext(container, f"/proc/{started.inspection.pid}/ns/net")
         try:
-            description = await self._engine.inspect("containers", container, "json")
-        except NoSuchObject:  # it was removed while events were not being watched
-            await self._secondary_interfaces.remove(container, owner="")
-            return await self.handle_detach(container)
-        with translate_parse_errors(f"container {container[:12]}"):
-            label = (description["Config"].get("Labels") or {}).get(LABEL, "")
-            process = int(description["State"]["Pid"])
-        if not process or not (label or stored):
-            return None
-        place = ContainerCniContext(container, f"/proc/{process}/ns/net")
-        try:
-            desired = [*stored, *self._label_to_interfaces(str(label))]
+            desired = [*stored, *self._label_to_interfaces(label)]
             present = {record.key for record in self._secondary_interfaces.records() if not record.is_netns_deleted}
             await self._secondary_interfaces.add(
                 place, [extra for extra in desired if (container, extra.interface) not in present]
@@ -118,9 +96,8 @@ class DockerSecondaryNetworks:
         except LocalError as exc:
             log.warning(
                 "cannot connect a container to its secondary networks",
-                extra=fields(container=container_display_name(description, container), label=LABEL, reason=exc),
+                extra=fields(container=started.name, label=LABEL, reason=exc),
             )
-        return None
 
     def _label_to_interfaces(self, label: str) -> list[SecondaryInterfaceSpec]:
         selections = parse_network_selections(label, "")

@@ -24,7 +24,9 @@ from weave.api.networks import NetworkReport
 from weave.api.services import ONE_OFF_LABEL
 from weave.api.workloads import compose_workload_of
 from weave.errors import EnvironmentFailure
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
+from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
 from weave.features.runtimes.docker.driver.protocol import Request
 from weave.features.runtimes.docker.engine import JoiningContainer, NoSuchObject, translate_parse_errors
@@ -75,6 +77,7 @@ class DockerFailures:
     def __init__(
         self,
         daemon: DockerDaemon,
+        cache: ContainerCache,
         unusable_networks: Mapping[str, str],
         local_networks: Callable[[], Collection[str]] = tuple,
         all_networks: Callable[[], Sequence[NetworkReport]] = tuple,
@@ -84,6 +87,7 @@ class DockerFailures:
         `local_networks` returns the stored names of Docker's weave networks, which outlast a reboot.
         """
         self._daemon = daemon
+        self._cache = cache
         self._local_networks = local_networks
         self._all_networks = all_networks
         self._unusable_networks = unusable_networks
@@ -98,7 +102,7 @@ class DockerFailures:
         if not container.is_running:
             self._incomplete_joins.setdefault(container.container_id, set()).add(network_id)
 
-    async def handle_event(self, event: ContainerEvent) -> None:
+    def handle_event(self, event: ContainerEvent) -> None:
         """Forget a join that has succeeded, and the joins of a removed container."""
         if event.action == "network-connect":
             self._incomplete_joins.get(event.container, set()).discard(event.network)
@@ -128,7 +132,7 @@ class DockerFailures:
         """Return the findings; raise `EnvironmentFailure` if Docker responds with an error."""
         if not self._daemon.is_serving_api():
             return [codes.RUNTIME_UNRESPONSIVE.finding(THIS_HOST)] if self._local_networks() else []
-        networks, containers = await self._daemon.list_networks(), await self._daemon.list_containers()
+        networks, containers = await self._daemon.list_networks(), await self._cache.refresh()
         if networks is None or containers is None:
             return [codes.RUNTIME_UNRESPONSIVE.finding(THIS_HOST)]
         names = {network.network_id: network.name for network in networks}
@@ -143,7 +147,7 @@ class DockerFailures:
             if not container.is_running
             if container.network_names.intersection(names.values()) or self._list_lost_networks(container, names)
         ]
-        stopped.sort(key=lambda container: (not container.is_restarting, container.status.startswith(FINISHED)))
+        stopped.sort(key=lambda container: (container.state != "restarting", container.status.startswith(FINISHED)))
         failed = await gather(lambda container: self._find_failure(container, names), stopped[:MAX_INSPECTED])
         start_failures = [finding for finding in failed if finding and finding.has_code(codes.CONTAINER_START_FAILED)]
         is_explained = bool(findings or start_failures)  # those findings have the error of a join, and more
@@ -165,7 +169,7 @@ class DockerFailures:
             for network in self._list_lost_networks(container, names)
         ]
 
-    async def _list_unread_sources(self, uninspected: Sequence[DockerContainerInfo]) -> list[Finding]:
+    async def _list_unread_sources(self, uninspected: Sequence[DockerContainer]) -> list[Finding]:
         """Return a finding for each source that could hide a failure."""
         findings = []
         if data_root := await self._daemon.find_forbidden_data_root():
@@ -179,7 +183,7 @@ class DockerFailures:
         return findings
 
     async def _find_starting_containers(
-        self, containers: Sequence[DockerContainerInfo], local_names: Collection[str]
+        self, containers: Sequence[DockerContainer], local_names: Collection[str]
     ) -> list[Finding]:
         """Return the containers that run only between two crashes, and those in their health check's start period."""
         attached = [container for container in containers if not container.network_names.isdisjoint(local_names)]
@@ -190,7 +194,7 @@ class DockerFailures:
             if container.status.endswith("(health: starting)")
         ]
 
-    async def _find_restart_loop(self, container: DockerContainerInfo) -> Finding | None:
+    async def _find_restart_loop(self, container: DockerContainer) -> Finding | None:
         with suppress(NoSuchObject, EnvironmentFailure):  # Docker is removing or starting the container
             description = await self._daemon.engine.inspect(
                 "containers", container.container_id, "json", deadline_s=INSPECT_TIMEOUT_S
@@ -202,7 +206,7 @@ class DockerFailures:
         return None
 
     def _find_other_drivers(
-        self, containers: Sequence[DockerContainerInfo], local_names: Collection[str]
+        self, containers: Sequence[DockerContainer], local_names: Collection[str]
     ) -> Iterator[Finding]:
         """Yield a warning for each Compose container whose network has the weave driver only on other hosts."""
         shared = {network["Name"] for network in self._all_networks() if network["Scope"] == "global"}
@@ -213,7 +217,7 @@ class DockerFailures:
                     THIS_HOST, container=container.name, networks=f"the network {min(names)}"
                 ).qualified(Qualifier.UNCONFIRMED)
 
-    def _list_lost_networks(self, container: DockerContainerInfo, names_by_id: Mapping[str, str]) -> list[str]:
+    def _list_lost_networks(self, container: DockerContainer, names_by_id: Mapping[str, str]) -> list[str]:
         """Return the weave networks that a container should have, but lacks.
 
         A container that Compose does not manage may have been moved from its first network to another on purpose.
@@ -224,10 +228,10 @@ class DockerFailures:
         names = {name for network_id, name in names_by_id.items() if network_id in expected or name in expected}
         return sorted(names - container.network_names)
 
-    async def _find_failure(self, container: DockerContainerInfo, names_by_id: Mapping[str, str]) -> Finding | None:
+    async def _find_failure(self, container: DockerContainer, names_by_id: Mapping[str, str]) -> Finding | None:
         """Return why a container does not run, unless it has finished or the operator has stopped it."""
         crash = _crash_finding(container, container.status)
-        if container.is_restarting:
+        if container.state == "restarting":
             return crash
         lost = self._list_lost_networks(container, names_by_id)
         networks = container.network_names.intersection(names_by_id.values()).union(lost)
@@ -250,18 +254,18 @@ class DockerFailures:
         return container_id in self._reloaded or await self._daemon.has_exited_by_itself(container_id)
 
 
-def _crash_finding(container: DockerContainerInfo, status: str) -> Finding:
+def _crash_finding(container: DockerContainer, status: str) -> Finding:
     """Return a warning, because no client may need the container."""
     crash = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=container.name, status=status)
     return replace(crash, container=_reference_to(container)).qualified(Qualifier.UNCONFIRMED)
 
 
-def _reference_to(container: DockerContainerInfo) -> ContainerRef:
+def _reference_to(container: DockerContainer) -> ContainerRef:
     return ContainerRef(container.container_id, container.name, compose_workload_of(container.labels))
 
 
 def _start_failure_finding(
-    container: DockerContainerInfo, description: Mapping[str, Any], weave_networks: Collection[str]
+    container: DockerContainer, description: Mapping[str, Any], weave_networks: Collection[str]
 ) -> Finding | None:
     """Return a finding if the last start has failed. The leftover of an old `docker run` counts as stopped."""
     state = description["State"]
@@ -280,13 +284,13 @@ def _start_failure_finding(
     )
 
 
-def _is_declared(container: DockerContainerInfo, description: Mapping[str, Any]) -> bool:
+def _is_declared(container: DockerContainer, description: Mapping[str, Any]) -> bool:
     """Return whether a restart policy or a Compose file declares a container."""
     restart_policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
     return restart_policy != "no" or compose_service_of(container.labels) is not None
 
 
-def _must_run(container: DockerContainerInfo, description: Mapping[str, Any]) -> bool:
+def _must_run(container: DockerContainer, description: Mapping[str, Any]) -> bool:
     return _is_declared(container, description) and container.labels.get(ONE_OFF_LABEL) != "True"
 
 

@@ -5,12 +5,13 @@ depends on the image is stored until the container is removed.
 """
 
 import json
-from collections.abc import Collection, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from store import Store
 from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
-from weave.features.runtimes.docker.engine import DockerApiClient, NoSuchObject, container_name_in_list
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
+from weave.features.runtimes.docker.engine import DockerApiClient, NoSuchObject
 from weave.model.image_labels import (
     find_inherited_namespace_keys,
     has_compose_name,
@@ -44,43 +45,43 @@ ORIGINS = StoredTable[str, LabelOrigin](
 class LabelOriginRecord:
     """Inspects a container's image only if needed."""
 
-    def __init__(self, engine: DockerApiClient, store: Store) -> None:
+    def __init__(self, engine: DockerApiClient, cache: ContainerCache, store: Store) -> None:
         self._engine = engine
         self._store = store
         self._origins: dict[str, LabelOrigin] = {}
-
-    @property
-    def containers(self) -> Collection[str]:
-        """Return the containers that have a stored result."""
-        return self._origins.keys()
+        cache.on_created.subscribe(self._record)
+        cache.on_removed.subscribe(self._forget)
+        cache.stored_id_sources.subscribe(self._origins.keys)
 
     async def load(self) -> None:
         """Read the results of earlier router processes."""
         self._origins |= await ORIGINS.read(self._store)
 
-    async def forget(self, containers: Iterable[str]) -> None:
-        """Delete the results of removed containers."""
-        known = [container for container in containers if self._origins.pop(container, None)]
-        if known:
-            await self._store.commit([ORIGINS.delete(container) for container in known])
+    async def _record(self, container: DockerContainer) -> None:
+        """Compare a new container with its image, which may be deleted before any feature needs the result."""
+        await self.find_origin(container)
 
-    async def find_origin(self, entry: Mapping[str, Any]) -> LabelOrigin:
-        """Return the result for an entry of `GET /containers/json`."""
-        container, labels = entry["Id"], entry.get("Labels") or {}
-        if container in self._origins:
-            return self._origins[container]
+    async def _forget(self, container_id: str) -> None:
+        if self._origins.pop(container_id, None):
+            await self._store.commit([ORIGINS.delete(container_id)])
+
+    async def find_origin(self, container: DockerContainer) -> LabelOrigin:
+        """Return the result for a container."""
+        container_id, labels = container.container_id, container.labels
+        if container_id in self._origins:
+            return self._origins[container_id]
         is_service = compose_service_of(labels) is not None
-        is_from_compose = is_service and labels.get(COMPOSE_IMAGE) == entry["ImageID"]  # no image has its own digest
+        is_from_compose = is_service and labels.get(COMPOSE_IMAGE) == container.image_id  # no image has its own digest
         if not list_namespace_keys(labels, is_from_compose=is_from_compose):
             return LabelOrigin(is_from_compose)
-        image_labels = await self._read_image_labels(entry["ImageID"])
+        image_labels = await self._read_image_labels(container.image_id)
         if image_labels is None:  # the image may have had all labels, but cannot have named the container
-            is_from_compose = is_from_compose or has_compose_name(labels, container_name_in_list(entry))
+            is_from_compose = is_from_compose or has_compose_name(labels, container.name)
             return LabelOrigin(is_from_compose, tuple(list_namespace_keys(labels, is_from_compose=is_from_compose)))
         is_from_compose = is_service and has_own_compose_labels(labels, image_labels)
         keys = find_inherited_namespace_keys(labels, image_labels, is_from_compose=is_from_compose)
-        origin = self._origins[container] = LabelOrigin(is_from_compose, keys)
-        await self._store.commit([ORIGINS.put(container, origin)])
+        origin = self._origins[container_id] = LabelOrigin(is_from_compose, keys)
+        await self._store.commit([ORIGINS.put(container_id, origin)])
         return origin
 
     async def _read_image_labels(self, image: str) -> Labels | None:

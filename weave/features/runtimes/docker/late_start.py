@@ -8,21 +8,18 @@ A container with a restart policy stays stopped if its first start fails. That h
   (`DockerIpamDriver`). Such containers start one at a time, so that each container gets its previous address.
 """
 
-import json
 import logging
 import re
 from collections.abc import Callable
+from functools import partial
 
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
-from weave.features.runtimes.docker.engine import (
-    START_DEADLINE_S,
-    DockerApiClient,
-    NoSuchObject,
-    translate_parse_errors,
-)
+from weave.features.runtimes.docker.engine import START_DEADLINE_S, NoSuchObject
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -34,7 +31,9 @@ DEPENDENCY_FAILED = re.compile(r"non[ -]running container|container \w+ is not r
 """Matches the error of a container that links to a stopped container, or shares its namespaces."""
 
 
-async def start_failed_containers(daemon: DockerDaemon, expect: Callable[[str], None] = lambda _: None) -> None:
+async def start_failed_containers(
+    daemon: DockerDaemon, cache: ContainerCache, expect: Callable[[str], None] = lambda _: None
+) -> None:
     """Start the containers that failed at boot because of the weave driver, and then their dependents.
 
     `expect` is called with the name of each container before it starts, and with an empty name afterwards. Raise
@@ -45,44 +44,33 @@ async def start_failed_containers(daemon: DockerDaemon, expect: Callable[[str], 
     if listed is None:
         raise EnvironmentFailure("cannot list the weave networks: Docker does not respond")
     networks = {network.name for network in listed}
-    query = {"all": "1", "filters": json.dumps({"status": ["exited"]})}
-    response = await daemon.engine.call("GET", "containers", "json", query=query) if networks else None
-    with translate_parse_errors("containers"):
-        exited = {
-            str(entry["Id"]): set((entry.get("NetworkSettings") or {}).get("Networks") or ())
-            for entry in response or ()  # type: ignore[attr-defined]
-        }
-    started = [
-        container
-        for container, attached in exited.items()
-        if attached & networks and await _start_container(daemon.engine, container, DRIVER_FAILED, expect)
-    ]
+    exited = [container for container in await cache.read() if container.state == "exited"] if networks else []
+    start = partial(_start_container, daemon, cache, expect)
+    attached = [container for container in exited if container.network_names & networks]
+    started = [container for container in attached if await start(container, DRIVER_FAILED)]
     while started:  # a dependent may have dependents itself
-        exited = {container: attached for container, attached in exited.items() if container not in started}
-        started = [
-            container
-            for container in exited
-            if await _start_container(daemon.engine, container, DEPENDENCY_FAILED, expect)
-        ]
+        exited = [container for container in exited if container not in started]
+        started = [container for container in exited if await start(container, DEPENDENCY_FAILED)]
 
 
 async def _start_container(
-    engine: DockerApiClient, container: str, error: re.Pattern[str], expect: Callable[[str], None]
+    daemon: DockerDaemon,
+    cache: ContainerCache,
+    expect: Callable[[str], None],
+    container: DockerContainer,
+    error: re.Pattern[str],
 ) -> bool:
     """Start a container if it has a restart policy and its last error matches `error`. Return whether it started."""
     try:
-        description = await engine.inspect("containers", container, "json")
+        inspection = await cache.inspect(container.container_id)
     except NoSuchObject:
         return False
-    with translate_parse_errors(f"container {container[:12]}"):
-        policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
-        has_failed = error.search(str(description["State"].get("Error") or "")) is not None
-        name = str(description["Name"]).strip("/")
-    if policy == "no" or not has_failed:
+    if not (inspection.has_restart_policy and error.search(inspection.start_error)):
         return False
+    name = container.name
     expect(name)
     try:
-        await engine.call("POST", "containers", container, "start", deadline_s=START_DEADLINE_S)
+        await daemon.engine.call("POST", "containers", container.container_id, "start", deadline_s=START_DEADLINE_S)
     except EnvironmentFailure as exc:
         log.warning(
             "a container failed to start at boot, and weave's retry failed too",

@@ -10,20 +10,19 @@ import os
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any
 
 import trio
 
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
-from weave.api.text.ids import short_id
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.errors import LocalError
-from weave.features.runtimes.docker.engine import START_DEADLINE_S, DockerApiClient, translate_parse_errors
-from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
+from weave.features.runtimes.docker.engine import START_DEADLINE_S
 from weave.net.host.namespace import open_namespace
 
 PROVISIONAL = "docker-"
@@ -40,7 +39,7 @@ INTERVAL_GROWTH = 0.01
 class DockerDnsController:
     """Keeps the registered names of Docker's containers up to date, and answers their DNS queries."""
 
-    engine: DockerApiClient
+    cache: ContainerCache
     attachment_manager: AttachmentManager
     name_registrar: NameRegistrar
     dns_interceptor: DnsInterceptor
@@ -78,31 +77,16 @@ class DockerDnsController:
 
     async def wait_for_pid_and_fqdns(self, container: str, endpoint: str) -> tuple[int, tuple[str, ...]]:
         """Return the process id of a container and its names in a network, as soon as Docker has started it."""
-        description = await self.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)
-        with translate_parse_errors(f"container {container[:12]}"):
-            return int(description["State"]["Pid"]), self.dns_interceptor.names_to_fqdns(
-                list_container_names(description, endpoint)
-            )
+        inspection = await self.cache.inspect(container)
+        return inspection.pid, self.dns_interceptor.names_to_fqdns(inspection.list_names(endpoint))
 
-    async def handle_event(self, event: ContainerEvent) -> None:
-        """Update the names of a container that was renamed."""
-        if event.action == "rename":
-            await self.refresh_names(event.container)
-
-    async def refresh_all_names(self) -> None:
-        """Resync the DNS names of all containers, in case a rename event was missed."""
-        for container in sorted({row.container for row in self._list_attachments() if not is_provisional(row)}):
-            await self.refresh_names(container)
-
-    async def refresh_names(self, container: str) -> None:
+    async def refresh_names(self, renamed: DockerContainer) -> None:
         """Replace the registered names of a container with its current names."""
-        rows = [row for row in self._list_attachments() if row.container == container]
-        if not rows or not self.name_registrar.is_enabled:
+        container = renamed.container_id
+        if not self.name_registrar.is_enabled:
             return
-        description = await self.engine.inspect("containers", container, "json")
-        for row in rows:
-            with translate_parse_errors(f"container {container[:12]}"):
-                names = list_container_names(description, str(row.network).removeprefix(DOCKER_PREFIX))
+        for row in [row for row in self._list_attachments() if row.container == container]:
+            names = renamed.inspection.list_names(str(row.network).removeprefix(DOCKER_PREFIX))
             desired = self.dns_interceptor.names_to_fqdns(names)
             if row.netns is None or not names or set(desired) == set(row.fqdns):
                 continue
@@ -122,22 +106,6 @@ class DockerDnsController:
 def is_provisional(attachment: ContainerAttachment) -> bool:
     """Return whether the driver has attached a container that Docker has not identified yet."""
     return (attachment.network or "").startswith(DOCKER_PREFIX) and attachment.container.startswith(PROVISIONAL)
-
-
-def list_container_names(container: Any, endpoint: str) -> list[str]:
-    """Return a container's name, short id, hostname and aliases in one of its networks, from Docker's description."""
-    networks = container["NetworkSettings"].get("Networks") or {}
-    others = [
-        str(name)
-        for network in networks.values()
-        if network.get("EndpointID") == endpoint
-        for name in (*(network.get("Aliases") or ()), *(network.get("DNSNames") or ()))
-    ]
-    hostname = str((container.get("Config") or {}).get("Hostname") or "")
-    if (container.get("HostConfig") or {}).get("UTSMode"):  # the container has the host's name
-        hostname = ""
-    names = [str(container["Name"]).strip("/"), short_id(str(container["Id"])), hostname, *others]
-    return list(dict.fromkeys(filter(None, names)))
 
 
 async def _await_namespace(netns: Path) -> None:

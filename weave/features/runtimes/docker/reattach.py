@@ -1,9 +1,8 @@
 """Reattach a restarted Docker container that was attached with `weave attach`.
 
 A container gets a new network namespace at each start, and its interface is deleted with the old namespace. The state
-file therefore keeps the attach request until the container is detached or removed. Docker's events report each start,
-and all containers are resynced after Docker was unavailable. Docker itself reconnects containers that use the weave
-driver.
+file therefore keeps the attach request until the container is detached or removed. Docker itself reconnects containers
+that use the weave driver.
 """
 
 import logging
@@ -22,13 +21,8 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import STORED_ADDRESSES, attachment_key
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import WeaveError
-from weave.features.runtimes.docker.engine import (
-    DockerApiClient,
-    NoSuchObject,
-    container_display_name,
-    translate_parse_errors,
-)
-from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
 from weave.logs import fields
 from weave.net.datapath import Datapath
 from weave.schema import FLAG, TEXT, Record, lenient, list_of, map_of
@@ -83,14 +77,14 @@ SPECS = StoredTable(
 class ContainerReattacher:
     """Stores attach requests, and replays them whenever their containers start."""
 
-    def __init__(
-        self, store: Store, engine: DockerApiClient, containers: AttachmentManager, datapath: Datapath
-    ) -> None:
+    def __init__(self, store: Store, cache: ContainerCache, containers: AttachmentManager, datapath: Datapath) -> None:
         self._store = store
-        self._engine = engine
         self._attachment_manager = containers
         self._datapath = datapath
         self._stored_specs: dict[Key, AttachSpec] = {}
+        cache.on_started.subscribe(self._reattach_container)
+        cache.on_removed.subscribe(self._delete_specs)
+        cache.stored_id_sources.subscribe(lambda: [container for container, _ in self._stored_specs])
 
     async def load_stored_specs(self) -> None:
         """Load the stored attach requests after a restart of the router."""
@@ -125,43 +119,27 @@ class ContainerReattacher:
                     replace(spec, address_requests=tuple(map(StaticIpRequest, present[key].addresses)))
                 )
 
-    async def handle_event(self, event: ContainerEvent) -> None:
-        """Reattach a container that has started, or delete the stored attach requests of a removed container."""
-        if event.action == "start":
-            await self._reattach_container(event.container)
-        elif event.action == "destroy":
-            for key, _ in self._list_attach_specs(event.container):
-                await self._delete_spec(key)
-
-    async def reattach_all(self) -> None:
-        """Reattach the containers whose start events were missed. A failure does not affect other containers."""
-        for present in self._attachment_manager.attachments():  # a restored state file may have outdated requests
+    async def update_stored_specs(self) -> None:
+        """Store the requests of the attached containers again, because a restored state file may be outdated."""
+        for present in self._attachment_manager.attachments():
             if (spec := self._stored_specs.get(attachment_key(present))) is not None:
                 await self.handle_attach(spec, present)
-        for container in sorted({container for container, _ in self._stored_specs}):
-            try:
-                await self._reattach_container(container)
-            except (WeaveError, trio.TooSlowError) as exc:
-                log.warning(
-                    "cannot reattach a restarted container",
-                    extra=fields(container=container[:12], reason=str(exc) or "timed out"),
-                )
 
-    async def _reattach_container(self, container: str) -> None:
-        for key, spec in self._list_attach_specs(container):
-            try:
-                description = await self._engine.inspect("containers", container, "json")
-            except NoSuchObject:
-                await self._delete_spec(key)
-                continue
-            with translate_parse_errors(f"container {container[:12]}"):
-                process = int(description["State"]["Pid"])
-            if process:
+    async def _delete_specs(self, container: str) -> None:
+        for key, _ in self._list_attach_specs(container):
+            await self._delete_spec(key)
+
+    async def _reattach_container(self, container: DockerContainer) -> None:
+        netns = Path(f"/proc/{container.inspection.pid}/ns/net")
+        try:
+            for _, spec in self._list_attach_specs(container.container_id):
                 current = self._attachment_manager.move_names_to_current_domain(spec)
-                await self._reattach_interface(
-                    replace(current, netns=Path(f"/proc/{process}/ns/net"), fail_if_exists=True),
-                    container_display_name(description, container),
-                )
+                await self._reattach_interface(replace(current, netns=netns, fail_if_exists=True), container.name)
+        except (WeaveError, trio.TooSlowError) as exc:
+            log.warning(
+                "cannot reattach a restarted container",
+                extra=fields(container=container.name, reason=str(exc) or "timed out"),
+            )
 
     async def _reattach_interface(self, spec: AttachSpec, name: str) -> None:
         """Attach an interface unless it exists. Retry while it conflicts with the container's pre-restart interface."""

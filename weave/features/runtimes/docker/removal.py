@@ -6,19 +6,22 @@ Docker cannot remove a network without its driver, and waits for the missing dri
 from weave.api.errors import Conflict
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.engine import START_DEADLINE_S, NoSuchObject
 from weave.model.foreign_interfaces import DOCKER_GATEWAY
 
 
-async def remove_networks(daemon: DockerDaemon, networks: NetworkRegistry, *, force: bool) -> list[str]:
+async def remove_networks(
+    daemon: DockerDaemon, cache: ContainerCache, networks: NetworkRegistry, *, force: bool
+) -> list[str]:
     """Remove all networks of the weave driver, and return messages that describe the result to the user.
 
     Without `force`, raise `Conflict` and remove nothing if a container uses a network or Docker does not respond.
     """
     await daemon.ping_if_unresponsive()
     listed = await daemon.list_networks()
-    containers = await daemon.list_containers()
+    containers = await cache.refresh()
     if listed is None or containers is None:
         names = ", ".join(networks.docker_network_names())
         problem = f"Docker does not respond, so it keeps the weave networks {names}"

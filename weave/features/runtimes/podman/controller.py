@@ -16,7 +16,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
 from weave.features.runtimes.podman.health import HealthLogReader
 from weave.model.addresses import IPNetwork
-from weave.model.runtime_containers import Health
+from weave.model.runtime_containers import Health, Unready
 from weave.system.reconciler import Reconciler
 
 NETWORK_FILES = Path("/etc/containers/networks")
@@ -126,8 +126,8 @@ class PodmanController:
         read = await trio.to_thread.run_sync(self._health_logs.read_health, containers) if containers else {}
         previous = self.health
         self.health = {key: health for key, health in previous.items() if key in containers} | read
-        unhealthy = frozenset(key for key, health in self.health.items() if health is Health.UNHEALTHY)
-        self._inventory.set_unhealthy_containers("podman", unhealthy)
+        unhealthy = {key: Unready.UNHEALTHY for key, health in self.health.items() if health is Health.UNHEALTHY}
+        self._inventory.set_unready_containers("podman", unhealthy)
         if self.health != previous:
             self._inventory.on_changed()
 

@@ -1,29 +1,34 @@
 """Derive the backend pools of a service from the health of its backends and the presence of their hosts. No I/O."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
 from weave.api.services import ServicePort
 from weave.features.traffic.balancing.hosts import UsableBackendHosts
 from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool, Pools
 from weave.features.traffic.services.definitions.networks import Backends, backends_in_subnets
-from weave.features.traffic.services.gossip import BackendState, Service
+from weave.features.traffic.services.gossip import Backend, BackendState, Service
 from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 
 
 def eligible_backends(backends: Backends, hosts: UsableBackendHosts, *, prefer_local: bool) -> list[IPAddress]:
     """Return the sorted backends that are eligible for new connections from this host."""
     up = [
-        (peer, backend.address)
+        (peer, backend)
         for peer, host_backends in backends.items()
         for backend in host_backends
         if backend.state == BackendState.UP
     ]
-    local = [backend for backend in up if backend[0] == hosts.local_peer] if prefer_local else []
-    selected = local or hosts.select_for_new_connections(up, lambda backend: backend[0])
-    return sorted((address for _, address in selected), key=int)
+
+    def select(candidates: list[tuple[PeerName, Backend]]) -> Sequence[tuple[PeerName, Backend]]:
+        local = [pair for pair in candidates if pair[0] == hosts.local_peer] if prefer_local else []
+        return local or hosts.select_for_new_connections(candidates, lambda pair: pair[0])
+
+    selected = select([(peer, backend) for peer, backend in up if not backend.is_paused]) or select(up)
+    return sorted((backend.address for _, backend in selected), key=int)
 
 
 def build_pools(
@@ -47,7 +52,7 @@ def build_pools(
     ]
     # If two hosts report one address, the host that carries traffic counts.
     peers = {backend.address: peer for peer, backend in sorted(known, key=lambda pair: hosts.is_carrying(pair[0]))}
-    up = {backend.address for peer, backend in known if backend.state == BackendState.UP}
+    up = {backend.address for peer, backend in known if backend.state == BackendState.UP and not backend.is_paused}
     sticky_standby = {address for address in up.difference(ready) if spec.is_sticky and peers[address] in hosts.serving}
     masqueraded = frozenset(backend.address for _, backend in known if backend.needs_masquerade)
 

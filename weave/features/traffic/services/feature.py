@@ -55,8 +55,6 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: replies.reconciler.trigger())
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: services.containers_changed())
     vips.drain.on_drain_changed.subscribe(backends.drains.set_host_drained)
-    inventory = core.runtime_inventory
-    inventory.on_standby_changed.subscribe(lambda: backends.drains.set_standby(inventory.standby_containers))
     vips.drain.get_service_reports.subscribe(services.status.reports)
     vips.drain.count_backend_connections.subscribe(backends.count_connections)
     state.on_definitions_changed.subscribe(
@@ -87,6 +85,7 @@ def _build_backends(core: RouterCore, state: ServiceState, tracker: LocalBackend
         gossip=GossipTable(mesh, me, BACKENDS, state.backend_table, state.on_backends_changed),
         drains=BackendDrainTable(state, mesh, me, core.state_store, core.name_registrar, core.retained_endpoints),
         name_registrar=core.name_registrar,
+        runtime_inventory=core.runtime_inventory,
         attachments=core.containers.attachments,
         container_addresses=partial(_container_addresses, core),
         find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,

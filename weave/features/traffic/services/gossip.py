@@ -106,6 +106,8 @@ class Backend:
     """Identifies the network of the address; 0 if the service has only one network."""
     container_number: int = 0
     """Is equal for the addresses of one container, among the backends of its host; 0 if unknown."""
+    is_paused: bool = False
+    """A paused container passes a TCP check. It gets new connections only if no other backend is up."""
 
 
 _PACKED_BACKENDS = list_of(BYTES, MAX_BACKENDS)
@@ -216,13 +218,15 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
         body["i"] = [[backend.prefix_length, backend.container_number] for backend in kept]
     if any(backend.state == BackendState.DRAINING for backend in kept):
         body["d"] = [backend.address.packed for backend in kept if backend.state == BackendState.DRAINING]
+    if paused := [backend.address.packed for backend in kept if backend.is_paused]:
+        body["p"] = paused
     return pack(body)
 
 
 def decode_backends(value: bytes) -> tuple[Backend, ...]:
     """Decode a host's backends of one service; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the backends of a service")
-    masqueraded, draining = (set(_PACKED_BACKENDS.decode(body.get(key, []), "backends")) for key in ("h", "d"))
+    masqueraded, draining, paused = (set(_PACKED_BACKENDS.decode(body.get(key, []), "backends")) for key in "hdp")
     rows = _BACKEND_ROWS.decode(body.get("b"), "backends")
     identities = expect_list(body.get("i", [[0, 0]] * len(rows)), "the networks of backends", size=len(rows))
     backends = []
@@ -231,7 +235,7 @@ def decode_backends(value: bytes) -> tuple[Backend, ...]:
         backend = Backend(address, BackendState(state), reason, address.packed in masqueraded, prefix_length, number)
         if address.packed in draining:
             backend = replace(backend, state=BackendState.DRAINING, down_reason="")
-        backends.append(backend)
+        backends.append(replace(backend, is_paused=True) if address.packed in paused else backend)
     return tuple(backends)
 
 

@@ -78,8 +78,7 @@ def _build_controller(
         if vips.drain.is_drained:
             return {attachment.container for attachment in core.containers.attachments()}
         backends = [backend for service in services.status.reports() for backend in service["Backends"]]
-        draining = {backend["ContainerID"] for backend in backends if backend["State"] == "draining"}
-        return draining | core.runtime_inventory.standby_containers
+        return {backend["ContainerID"] for backend in backends if backend["State"] == "draining"}
 
     build_publisher = partial(
         ContainerPublisher,
@@ -110,6 +109,5 @@ def _build_controller(
     core.runtime_inventory.on_changed.subscribe(controller.runtime_containers_changed)
     core.runtime_inventory.reverse_proxy_sources.subscribe(lambda: controller.view().local_proxies(*ProxyType))
     services.on_changed.subscribe(controller.services_changed)
-    core.runtime_inventory.on_standby_changed.subscribe(controller.services_changed)
     vips.drain.on_drain_changed.subscribe(lambda _is_drained: controller.services_changed())
     return controller

@@ -74,6 +74,8 @@ class SiteContainer:
     """The container is a proxy that is known to publish neither port 80 nor port 443 on its own host."""
     is_restarting: bool = False
     """The container has exited, and waits for its restart policy. Its `state` is unhealthy."""
+    is_paused: bool = False
+    """Its `state` is unhealthy too. It gets requests only if no other container is up."""
     has_ignored_labels: bool = False
     """The container has `weave.site`, and Traefik labels without `traefik.enable`, which are not gossiped."""
 
@@ -99,6 +101,7 @@ _CONTAINER = Record(
     is_outdated=Key("o", BOOL, omits_default=True),
     lacks_web_ports=Key("c", BOOL, omits_default=True),
     is_restarting=Key("r", BOOL, omits_default=True),
+    is_paused=Key("z", BOOL, omits_default=True),
     has_ignored_labels=Key("i", BOOL, omits_default=True),
 )
 _SETTING = versioned("a", list_of(TEXT, MAX_ARGUMENTS))

@@ -12,13 +12,18 @@ from weave.features.traffic.sites.traefik.access_control import find_login_typo
 from weave.features.traffic.sites.traefik.objects import lacks_enable_label
 from weave.model.addresses import IPAddress, IPInterface
 from weave.model.labels import compose_service_of, is_label_value
-from weave.model.runtime_containers import ContainerDetails, Health
+from weave.model.runtime_containers import ContainerDetails, Health, Unready
 from weave.net.model import Endpoint
 
 _STATES = {
     Health.HEALTHY: BackendState.UP,
     Health.STARTING: BackendState.STARTING,
     Health.UNHEALTHY: BackendState.UNHEALTHY,
+}
+_STATES_BY_REASON = {
+    Unready.UNHEALTHY: BackendState.UNHEALTHY,
+    Unready.PAUSED: BackendState.UNHEALTHY,
+    Unready.STANDBY: BackendState.DRAINING,
 }
 
 
@@ -28,6 +33,7 @@ def select_site_containers(
     excluded_ips: Collection[IPAddress],
     settings: SiteSettings,
     drained: Collection[str],
+    unready: Mapping[str, Unready],
 ) -> dict[str, SiteContainer]:
     """Return the entries to publish, by container id. `drained` has the containers that are drained in other ways."""
     addresses: dict[str, list[tuple[IPInterface, str]]] = {}
@@ -37,6 +43,8 @@ def select_site_containers(
     entries = {}
     for details in running:
         container = _build_entry(details, tuple(addresses.get(details.container_id, ())[:MAX_ADDRESSES]))
+        if reason := unready.get(details.container_id):
+            container = replace(container, state=_STATES_BY_REASON[reason], is_paused=reason is Unready.PAUSED)
         is_proxy = settings.proxy_workload_of(container) is not None
         if is_proxy:
             container = replace(container, lacks_web_ports=details.lacks_web_ports)
@@ -46,7 +54,7 @@ def select_site_containers(
         if is_wanted and details.labels.get(ONE_OFF_LABEL) != "True":
             is_drained = container.container_id in drained or container.container_id in settings.drained
             entries[container.container_id] = (
-                replace(container, state=BackendState.DRAINING) if is_drained else container
+                replace(container, state=BackendState.DRAINING, is_paused=False) if is_drained else container
             )
     return entries
 

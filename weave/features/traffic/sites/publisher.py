@@ -66,6 +66,7 @@ class ContainerPublisher:
             "site-containers", self._publish, impact="the sites of this host are not published", debounce_s=DEBOUNCE_S
         )
         runtime_inventory.on_changed.subscribe(self._inventory.trigger)
+        runtime_inventory.on_readiness_changed.subscribe(self.reconciler.trigger)
 
     def read_containers(self) -> None:
         """Read the containers again, because an attachment or a setting has changed."""
@@ -111,7 +112,8 @@ class ContainerPublisher:
         # The primary IP is the backend, as for services.
         secondary_ips = self._find_secondary_ips(endpoint.addresses for endpoint in endpoints)
         running = self._running.values() if settings.proxies else ()
-        entries = select_site_containers(running, endpoints, secondary_ips, settings, self._list_drained())
+        unready = self._runtime_inventory.unready_containers
+        entries = select_site_containers(running, endpoints, secondary_ips, settings, self._list_drained(), unready)
         entries |= {key: replace(entries[key], is_outdated=True) for key in entries.keys() & self._outdated_proxies}
         for container in sorted(entries.keys() | self._replica.containers.published_by(self._local_peer).keys()):
             self._replica.container_writer.publish(container, entries.get(container))

@@ -91,6 +91,8 @@ def _describe_backend(
     row = _backend_row(member, table.hosts.state_of(member))
     if member.container.is_restarting and row["State"] == BackendState.UNHEALTHY:  # it is in no network until then
         return _backend_row(member, BackendState.RESTARTING), []
+    if member.container.is_paused and row["State"] == BackendState.UNHEALTHY:
+        row["State"] = BackendState.PAUSED.value
     if server is None or not server.port:
         in_scope = [proxy for proxy in proxies if ProxyScope.of(table, proxy).includes(router)]
         if proxies and not in_scope and member not in table.proxies:

@@ -1,6 +1,6 @@
 """The inputs of the site table: the operator's settings, and the containers of all hosts. No I/O."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from weave.api.sites import NETWORK_LABEL, BackendState, ProxyType
@@ -121,8 +121,9 @@ class ServingHosts:
         """Return the state of a container, as far as its health and its host decide it."""
         return member.container.state if member.peer in self.serving else BackendState.UNREACHABLE
 
-    def select(self, members: Iterable[Member]) -> list[Member]:
+    def select(self, members: Collection[Member]) -> list[Member]:
         """Return the containers that get requests."""
         up = [member for member in members if member.container.state is BackendState.UP]
         serving = [member for member in up if member.peer in self.serving]
-        return serving or [member for member in up if member.peer in self.last_resort]
+        paused = [member for member in members if member.container.is_paused and member.peer in self.serving]
+        return serving or [member for member in up if member.peer in self.last_resort] or paused

@@ -8,8 +8,10 @@ import trio
 
 from tests.unit.controllers.host import ME, RANGE, FakeHost
 from tests.unit.controllers.networks.host import build_networks
+from tests.unit.features.runtimes.docker.cached import cache_of
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.features.runtimes.docker.connectivity.ipv6 import Ipv6Controller
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
@@ -118,13 +120,15 @@ def made(
 ) -> DockerDriver:
     """Return the driver of a host."""
     daemon = daemon or DockerDaemon(engine)  # type: ignore[arg-type]
+    cache = ContainerCache(daemon)
     networks = networks or build_networks(home, ranges)
     addresses = DockerIpamDriver(
-        address_manager=home.address_manager, networks=networks, daemon=daemon, containers=home.containers
+        address_manager=home.address_manager, networks=networks, daemon=daemon, cache=cache, containers=home.containers
     )
     return DockerDriver(
         local_peer=ME,
         daemon=daemon,
+        cache=cache,
         address_manager=home.address_manager,
         containers=home.containers,
         datapath=home.kernel,  # type: ignore[arg-type]
@@ -150,14 +154,20 @@ def connectivity_of(home: FakeHost, daemon: DockerDaemon, networks: NetworkContr
         Path("/nonexistent/weave.sock"), "weave", exposure=home.exposure, load_dnat=AsyncHook(), **shared
     )
     return ConnectivityController(
-        "weave", daemon=daemon, ipv6=ipv6, inventory=home.runtime_inventory, foreign_interfaces=tuple, **shared
+        "weave",
+        daemon=daemon,
+        cache=ContainerCache(daemon),
+        ipv6=ipv6,
+        inventory=home.runtime_inventory,
+        foreign_interfaces=tuple,
+        **shared,
     )
 
 
 def names_of(home: FakeHost, engine: object, networks: NetworkController | None = None) -> DockerDnsController:
     """Return what answers names on a host."""
     dns_views = (networks or build_networks(home)).dns_interceptor
-    return DockerDnsController(engine, home.containers, home.name_registrar, dns_views)  # type: ignore[arg-type]
+    return DockerDnsController(cache_of(engine), home.containers, home.name_registrar, dns_views)
 
 
 async def join(

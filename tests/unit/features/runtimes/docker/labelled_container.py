@@ -1,28 +1,16 @@
-"""Fakes of Docker and of the attachments, for one container with labels."""
-
-import json
-from collections.abc import Mapping
-from typing import Any
+"""One container with labels, and its attachments."""
 
 from weave.api.control import ContainerAttachment
 from weave.api.services import LABEL
+from weave.features.runtimes.docker.container import DockerContainer, parse_container
 from weave.model.addresses import parse_ip_interface
 
 CONTAINER = "c0ffee" * 10
 
 
-class FakeEngine:
-    """A daemon with one container."""
-
-    def __init__(self, label: str) -> None:
-        self.label = label
-
-    async def inspect(self, *_segments: str) -> Mapping[str, Any]:
-        return {"Config": {"Labels": {LABEL: self.label}}}
-
-    async def call(self, *_segments: str, query: Mapping[str, str]) -> object:
-        assert json.loads(query["filters"]) == {"label": [LABEL]}
-        return [{"Id": CONTAINER}, {"Id": "another network's"}]
+def labelled(label: str, container_id: str = CONTAINER) -> DockerContainer:
+    """Return a container with the label `weave.service`."""
+    return parse_container({"Id": container_id, "Labels": {LABEL: label}})
 
 
 class FakeContainers:

@@ -33,4 +33,5 @@ class Engine:
             assert segments == ("containers", "c1", "start")
             self.started += 1
             raise EnvironmentFailure("a refusal is logged")
-        return [self.container]
+        state = self.container["State"]
+        return [{**self.container, "Created": 1, "State": state if isinstance(state, str) else "exited"}]

@@ -7,15 +7,22 @@ from trio.testing import MockClock
 
 from tests.unit.controllers.host import fake_host
 from tests.unit.controllers.networks.host import build_networks
-from weave.features.runtimes.docker.bridge_names import BridgeNameTracker, parse_names_by_network, select_bridge_names
-from weave.features.runtimes.docker.daemon import DockerDaemon
+from tests.unit.features.runtimes.docker.cached import cache_of, send, watching
+from weave.features.runtimes.docker.bridge_names import BridgeNameTracker, select_bridge_names
+from weave.features.runtimes.docker.container import parse_inspection
 from weave.features.runtimes.docker.engine import NoSuchObject
 from weave.features.runtimes.docker.events import ContainerEvent, parse_event
 
 
 def describe(name: str, *networks: str) -> dict[str, Any]:
     endpoints = {network: {"Aliases": [name.upper()], "DNSNames": None} for network in networks}
-    return {"Name": f"/{name}-1", "NetworkSettings": {"Networks": endpoints}}
+    return {
+        "Id": name,
+        "Name": f"/{name}-1",
+        "Names": [f"/{name}-1"],
+        "State": {"Pid": 7},
+        "NetworkSettings": {"Networks": endpoints},
+    }
 
 
 @pytest.mark.parametrize(
@@ -30,13 +37,16 @@ def describe(name: str, *networks: str) -> dict[str, Any]:
     ],
 )
 def test_docker_resolves_a_container_that_shares_only_a_bridge_network(networks: list[str], names: set[str]) -> None:
-    server = parse_names_by_network(describe("db", *networks))
+    server = parse_inspection(describe("db", *networks)).names_by_network
     assert select_bridge_names(["private", "edge", "bridge"], ["edge", "other-weave"], [server]) == names
 
 
 class Engine:
     def __init__(self) -> None:
-        self.containers = {"web": describe("web", "private"), "db": describe("db", "private")}
+        self.containers = {"web": describe("web", "private")}
+
+    async def call(self, *_segments: str, **_options: object) -> list[dict[str, Any]]:
+        return [*self.containers.values()]
 
     async def inspect(self, _kind: str, container: str, *_segments: str, **_options: object) -> dict[str, Any]:
         if container not in self.containers:
@@ -45,16 +55,16 @@ class Engine:
 
 
 async def test_a_name_counts_from_creation_to_disconnect_or_removal(autojump_clock: MockClock) -> None:
-    async with fake_host() as home:
-        engine, networks = Engine(), build_networks(home)
-        tracker = BridgeNameTracker(DockerDaemon(engine), networks)  # type: ignore[arg-type]
+    engine = Engine()
+    async with fake_host() as home, watching(cache := cache_of(engine)):
+        BridgeNameTracker(cache, networks := build_networks(home))
 
         async def has_db_after(event: ContainerEvent) -> bool:
-            await tracker.handle_event(event)
-            await tracker.reconciler.reconcile_now()
+            await send(cache, event.action, event.container)
             return "db" in (networks.dns_interceptor.find_bridge_names.first_result("web") or ())
 
         assert not await has_db_after(ContainerEvent("create", "web"))
+        engine.containers["db"] = describe("db", "private")
         assert await has_db_after(ContainerEvent("create", "db"))
         engine.containers["db"] = describe("db")
         line = b'{"Type": "network", "Action": "disconnect", "Actor": {"ID": "n", "Attributes": {"container": "db"}}}'

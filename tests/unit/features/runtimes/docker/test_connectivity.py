@@ -11,6 +11,7 @@ from store.memory import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import fake_host
 from tests.unit.controllers.networks.host import build_networks
+from tests.unit.features.runtimes.docker.cached import cache_of
 from tests.unit.features.runtimes.docker.connectivity_inputs import DUAL_STACK, MAC, container, network, port
 from tests.unit.features.runtimes.docker.driver_host import (
     ENDPOINT,
@@ -101,7 +102,8 @@ def test_a_container_of_an_earlier_release_needs_a_restart() -> None:
 
 
 def test_lost_ports_get_a_finding() -> None:
-    lost = replace(container(Driver="macvlan"), has_lost_ports=True)
+    networks = {**container().networks_by_endpoint, "lan": parse_network_info(network("lan", Driver="macvlan"))}
+    lost = replace(container(), networks_by_endpoint=networks, requests_ports=True)
     assert_replayed("published-port-lost", BROKEN, container_findings(lost, ()))
 
 
@@ -200,8 +202,10 @@ async def test_the_gateway_network_is_chosen_as_docker_does(fields: dict, priori
     engine.networks = {"a": network("a", Internal=True), "b": network("b"), "c": network("c", **fields)}
     endpoints = {name: {"NetworkID": name, "EndpointID": name} for name in "cba"}
     endpoints["c"]["GwPriority"] = priority
-    engine.containers = [{"Id": "c1", "NetworkSettings": {"Networks": endpoints}}]
-    assert [listed.gateway_endpoint for listed in (await read_listing(engine)).containers] == [expected]
+    engine.containers = [{"Id": "c1", "State": "running", "NetworkSettings": {"Networks": endpoints}}]
+    assert [listed.gateway_endpoint for listed in (await read_listing(engine, cache_of(engine))).containers] == [
+        expected
+    ]
 
 
 async def test_the_ports_of_all_other_networks_are_blocked_without_masquerading() -> None:
@@ -210,12 +214,13 @@ async def test_the_ports_of_all_other_networks_are_blocked_without_masquerading(
     engine.containers = [
         {
             "Id": name,
+            "State": "running",
             "NetworkSettings": {"Networks": {name: {"NetworkID": name, "EndpointID": name}}},
             "Ports": [{"Type": "tcp", "PublicPort": number, "PrivatePort": 80}],
         }
         for number, name in enumerate("abc", 1)
     ]
-    ports = (await read_listing(engine)).list_ports_outside("a")
+    ports = (await read_listing(engine, cache_of(engine))).list_ports_outside("a")
     record = EndpointRecord(NetworkSettings(BridgeOptions(masquerades=False)), MAC, blocked_ports=ports)
     assert restrict(record, WEB, OTHER).blocked_ports_by_client == {WEB.addresses[0]: (port(2), port(3))}
 

@@ -15,12 +15,12 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.controllers.networks.host import build_networks
+from tests.unit.features.runtimes.docker.cached import failures_of
 from tests.unit.features.runtimes.docker.driver_host import FakeEngine
 from weave.api.severity import BROKEN, WARNING
 from weave.controllers.networks.subnets import choose_subnet
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
-from weave.features.runtimes.docker.failures import DockerFailures
 from weave.features.runtimes.docker.network_store import DATABASE
 
 RECORDED = json.loads(Path(__file__).with_name("docker_29.json").read_text(encoding="utf-8"))
@@ -80,13 +80,11 @@ async def test_an_unreadable_database_is_logged(
 
 async def test_a_failed_start_is_reported_with_the_advice_to_recreate_the_container() -> None:
     engine = RecordedEngine(RECORDED["weave network"], RECORDED["listed after a failed start"])
-    [finding] = await DockerFailures(DockerDaemon(engine), {}).list_findings()
+    [finding] = await failures_of(DockerDaemon(engine), {}).list_findings()
     assert_replayed("container-start-failed", BROKEN, [finding])
     assert ("shop_default" in finding.cause, "recreate" in finding.remedy) == (True, True)
 
 
 async def test_a_container_that_runs_without_its_network_is_reported() -> None:
     engine = RecordedEngine(RECORDED["weave network"], RECORDED["listed after the next start"])
-    assert_replayed(
-        "container-network-missing", WARNING, await DockerFailures(DockerDaemon(engine), {}).list_findings()
-    )
+    assert_replayed("container-network-missing", WARNING, await failures_of(DockerDaemon(engine), {}).list_findings())

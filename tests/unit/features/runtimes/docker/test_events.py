@@ -27,9 +27,10 @@ async def test_the_stream_is_closed_if_a_container_ends_because_docker_stops(tmp
         elif not (is_streaming.is_set() and is_stopping):
             await stream.send_all(b"HTTP/1.1 200 OK\r\nApi-Version: 1.41\r\nContent-Length: 0\r\n\r\n")
 
-    async def receive(event: ContainerEvent) -> None:
+    def receive(event: ContainerEvent) -> None:
         handle_event.append(event)
-        has_received.set()
+        if event.action == "rename":
+            has_received.set()
 
     listener = trio.socket.socket(trio.socket.AF_UNIX)
     await listener.bind(str(tmp_path / "docker.sock"))
@@ -42,4 +43,4 @@ async def test_the_stream_is_closed_if_a_container_ends_because_docker_stops(tmp
         with trio.fail_after(10):
             await (is_closed if is_stopping else has_received).wait()
         nursery.cancel_scope.cancel()
-    assert handle_event == ([] if is_stopping else [ContainerEvent("rename", "c")])
+    assert handle_event == ([] if is_stopping else [ContainerEvent(kind, "c") for kind in ("die", "stop", "rename")])

@@ -2,35 +2,26 @@
 
 import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from store import MemoryStore
+from tests.unit.features.runtimes.docker.cached import cache_of
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields
 from weave.controllers.containers.leases import read_netns_inode
-from weave.features.runtimes.docker.events import ContainerEvent
+from weave.features.runtimes.docker.container import DockerContainer, Inspection, parse_container
 from weave.features.runtimes.docker.extra_networks import LABEL, TABLE, DockerSecondaryNetworks
 from weave.features.runtimes.secondary.records import ContainerCniContext, SecondaryInterfaceRecord
 
 CONTAINER = "c0ffee12" * 8
 
 
-class FakeEngine:
-    """A daemon with one container."""
-
-    def __init__(self, label: str | None) -> None:
-        self.labels = None if label is None else {LABEL: label}
-
-    async def inspect(self, *_segments: str) -> Mapping[str, Any]:
-        return {"Config": {"Labels": self.labels}, "State": {"Pid": 1}}
-
-    async def call(self, *_segments: str, query: Mapping[str, str]) -> object:
-        assert json.loads(query["filters"]) == {"label": [LABEL]}
-        return [{"Id": CONTAINER}]
+def running(label: str | None) -> DockerContainer:
+    return parse_container({"Id": CONTAINER, "Labels": None if label is None else {LABEL: label}}, Inspection(pid=1))
 
 
 class FakeExtras:
@@ -56,13 +47,12 @@ def directory(tmp_path: Path) -> Path:
 
 async def start(directory: Path, label: str | None) -> FakeExtras:
     """Start the container, then have the daemon answer again."""
-    extras, engine = FakeExtras(), FakeEngine(label)
-    secondary_networks: Any = DockerSecondaryNetworks(MemoryStore(), engine, extras, directory)  # type: ignore[arg-type]
-
-    await secondary_networks.handle_event(ContainerEvent("rename", CONTAINER))
+    extras, cache = FakeExtras(), cache_of(None)
+    DockerSecondaryNetworks(MemoryStore(), cache, extras, directory)  # type: ignore[arg-type]
+    await cache.on_renamed(running(label))
     assert extras.made == []
-    await secondary_networks.handle_event(ContainerEvent("start", CONTAINER, attribute_keys=frozenset([LABEL])))
-    await secondary_networks.connect_labelled_containers()
+    await cache.on_started(running(label))
+    await cache.on_started(running(label))
     return extras
 
 
@@ -96,9 +86,9 @@ async def test_what_was_attached_by_hand_returns_until_it_is_detached(directory:
     )
 
     async def started(store: MemoryStore, extras: FakeExtras) -> Any:
-        made: Any = DockerSecondaryNetworks(store, FakeEngine(None), extras, directory)  # type: ignore[arg-type]
+        made: Any = DockerSecondaryNetworks(store, cache := cache_of(None), extras, directory)  # type: ignore[arg-type]
         await made.load_stored_interfaces()
-        await made.handle_event(ContainerEvent("start", CONTAINER))
+        await cache.on_started(running(None))
         return made
 
     store, extras = MemoryStore(), FakeExtras()

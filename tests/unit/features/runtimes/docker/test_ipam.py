@@ -15,11 +15,11 @@ from tests.unit.features.runtimes.docker.driver_host import ENDPOINT, POOL, Fake
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.networks.previous_addresses import Reservation, ReservationKind
+from weave.features.runtimes.docker.container import parse_container
 from weave.features.runtimes.docker.driver import sandboxes
 from weave.features.runtimes.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.features.runtimes.docker.driver.network import DRIVER_OPTIONS, DockerDriver
 from weave.features.runtimes.docker.driver.restart_queue import MAX_TURN_S
-from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.names import PROVISIONAL
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
 from weave.system.concurrency import gather
@@ -105,7 +105,7 @@ async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_ne
         assert assigned == {"10.32.0.70/26", "10.32.0.130/26", *previous.values()}
         reserved = driver._network_controller.previous_addresses.find_ips(PERMANENT, "web")
         assert {f"{address}/26" for address in reserved} == {*previous.values()}
-        home.runtime_inventory.set_unhealthy_containers("docker", frozenset())
+        home.runtime_inventory.set_unready_containers("docker", {})
         resolved = home.record_store.resolve_in_networks((b"web", *home.record_store.apex), [""])
         assert {str(answer.address) for answer in resolved} == {"10.32.0.70", "10.32.0.130"}, "Docker names these IPs"
 
@@ -317,9 +317,9 @@ async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starti
 async def test_a_renamed_container_keeps_its_reserved_ip(autojump_clock: MockClock) -> None:
     async with running_driver() as (_, engine, driver):
         await join(driver, Address="10.32.0.7")
-        for action, name in (("start", "web"), ("rename", "shop")):
+        for hook, name in ((driver._cache.on_started, "web"), (driver._cache.on_renamed, "shop")):
             engine.containers = [listed(name, endpoint=ENDPOINT, state="running")]
-            await driver.handle_event(ContainerEvent(action, "c0ffee"))
+            await hook(parse_container({"Id": "c0ffee"}))
             await trio.sleep(3)
             reserved = driver._network_controller.previous_addresses.list_reservations(PERMANENT)
             assert reserved == [Reservation(PERMANENT, name, (parse_address("10.32.0.7"),))]
@@ -448,6 +448,40 @@ async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_pre
         await trio.sleep(5)
         addresses.set_starting_container_name("db")
         assert (await join(driver))[0] == "10.32.0.6/24"
+
+
+@pytest.mark.parametrize("is_started_by_weave", [False, True])
+async def test_a_crash_loop_does_not_get_the_ip_of_a_container_that_starts_beside_it(
+    is_started_by_weave: bool, autojump_clock: MockClock
+) -> None:
+    async with running_driver() as (_, engine, driver):
+        await driver._ipam_driver.save_addresses_for_restart("db", [[parse_ip_interface("10.32.0.5/24")]])
+        engine.containers, engine.locked = [listed("db"), listed("app", state="restarting")], {"db", "app"}
+        driver._ipam_driver.set_starting_container_name("db" if is_started_by_weave else "")
+        assert (await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"] != "10.32.0.5/24"
+        engine.locked = {"db"}
+        await trio.sleep(1)
+        assert (await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"] == "10.32.0.5/24"
+
+
+async def test_join_refuses_the_ip_of_another_container(autojump_clock: MockClock) -> None:
+    async with running_driver() as (home, engine, driver):
+        await driver._ipam_driver.save_addresses_for_restart("db", [[parse_ip_interface("10.32.0.5/24")]])
+        engine.containers, engine.locked = [listed("db"), listed("web", state="running")], {"db"}
+        assert "10.32.0.5 is reserved for db" in str((await join(driver))[1])
+        await call(driver, "IpamDriver.ReleaseAddress", PoolID=POOL, Address="10.32.0.5")
+        assert home.containers.attachments() == []
+        assert (await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"] == "10.32.0.5/24"
+
+
+async def test_a_container_that_crashes_at_once_has_a_reserved_ip(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        engine.containers = [listed("web", state="restarting")]
+        address, _ = await join(driver)
+        await leave(driver)
+        await trio.sleep(5)
+        reserved = driver._network_controller.previous_addresses.list_previous_ips("web")
+        assert reserved == [parse_ip_interface(address).ip]
 
 
 async def test_all_containers_of_a_full_pool_restart_together(autojump_clock: MockClock) -> None:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from trio.testing import MockClock
 
+from tests.unit.features.runtimes.docker.cached import cache_of
 from tests.unit.features.runtimes.docker.late_start_engine import Engine
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerDaemon
@@ -32,7 +33,7 @@ async def test_only_what_lacked_a_router_is_started(
 ) -> None:
     engine = Engine(policy, error, network)
 
-    await start_failed_containers(DockerDaemon(engine))  # type: ignore[arg-type]
+    await start_failed_containers(DockerDaemon(engine), cache_of(engine))  # type: ignore[arg-type]
     assert engine.started == is_started
 
 
@@ -44,14 +45,14 @@ class EngineWithSidecars(Engine):
         self.parents = {"outer": "inner", "inner": "app", "app": None}
         self.running: list[str] = []
 
-    async def inspect(self, *segments: str) -> dict[str, Any]:
+    async def inspect(self, *segments: str, **_options: object) -> dict[str, Any]:
         return {**self.container, "State": {"Error": DEFERRED}} if segments[1] == "app" else self.container
 
     async def call(self, method: str, *segments: str, **_options: object) -> object:
         if segments == ("networks",):
             return await super().call(method, *segments)
         if method == "GET":
-            return [{**self.container, "Id": name} for name in self.parents]
+            return [{**self.container, "Id": name, "State": "exited"} for name in self.parents]
         if self.parents[segments[1]] not in (None, *self.running):
             raise EnvironmentFailure("the parent is not running")
         self.running.append(segments[1])
@@ -70,5 +71,5 @@ class EngineWithSidecars(Engine):
 )
 async def test_sidecars_start_after_their_parents(error: str, autojump_clock: MockClock) -> None:
     engine = EngineWithSidecars(error)
-    await start_failed_containers(DockerDaemon(engine))  # type: ignore[arg-type]
+    await start_failed_containers(DockerDaemon(engine), cache_of(engine))  # type: ignore[arg-type]
     assert engine.running == ["app", "inner", "outer"]

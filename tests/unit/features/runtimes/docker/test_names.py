@@ -11,9 +11,10 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import FakeHost, fake_host, spec
 from tests.unit.features.runtimes.docker.driver_host import names_of
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.container import parse_container, parse_inspection
 from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.events import ContainerEvent, open_event_stream, parse_event
-from weave.features.runtimes.docker.names import DockerDnsController, list_container_names
+from weave.features.runtimes.docker.names import DockerDnsController
 
 ID = "c0ffee" * 10 + "c0ff"
 EVENT = b'{"Type": "container", "Action": "rename", "Actor": {"ID": "%s", "Attributes": {}}}\n' % ID.encode()
@@ -25,6 +26,7 @@ class Engine:
     def __init__(self, name: str, *aliases: str) -> None:
         self.container: dict[str, Any] = {
             "Id": ID,
+            "State": {},
             "Name": f"/{name}",
             "NetworkSettings": {
                 "Networks": {
@@ -34,8 +36,9 @@ class Engine:
             },
         }
 
-    async def inspect(self, *_segments: str) -> dict[str, Any]:
-        return self.container
+
+def list_container_names(description: dict[str, Any], endpoint: str) -> list[str]:
+    return parse_inspection(description).list_names(endpoint)
 
 
 async def attached(home: FakeHost, names: DockerDnsController) -> None:
@@ -70,10 +73,10 @@ async def test_names_are_registered_in_our_domain_as_far_as_dns_has_them(autojum
 
 async def test_a_new_name_takes_the_place_of_the_former_one(autojump_clock: MockClock) -> None:
     async with fake_host() as home:
-        names = names_of(home, Engine("front", "shop"))
+        names = names_of(home, engine := Engine("front", "shop"))
         await attached(home, names)
         assert home.record_store.addresses("web")
-        await names.handle_event(ContainerEvent("rename", ID))
+        await names.refresh_names(parse_container({"Id": ID}, parse_inspection(engine.container)))
         assert [home.record_store.addresses(name) != [] for name in ("web", "front", "shop")] == [False, True, True]
         assert home.containers.attachments()[0].fqdns == (
             f"{ID[:12]}.weave.local.",

@@ -10,18 +10,17 @@ import trio
 from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.features.runtimes.docker.cached import cache_of, send, watching
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.engine import NoSuchObject
-from weave.features.runtimes.docker.events import ContainerEvent
-from weave.features.runtimes.docker.reattach import ADDRESS_TIMEOUT_S, SPECS, TABLE, ContainerReattacher
+from weave.features.runtimes.docker.reattach import ADDRESS_TIMEOUT_S, DEADLINE_S, SPECS, TABLE, ContainerReattacher
 
 CONTAINER = "c0ffee12" * 8
 FIRST, SECOND, FREE = (ip_interface(f"10.32.0.{number}/12") for number in (1, 2, 9))
 ATTACHMENT = ContainerAttachment(CONTAINER, "ethwe", "02:00:00:00:00:01", (FIRST, SECOND), 1376, fqdns=("web.",))
-START = ContainerEvent("start", CONTAINER)
 
 
 class FakeHost:
@@ -33,6 +32,7 @@ class FakeHost:
         """0 while the container is stopped; None after its removal."""
         self.attached = [ATTACHMENT]
         self.conflicts_until = 0.0
+        self.container_ids = [CONTAINER]
 
     def attachments(self) -> list[ContainerAttachment]:
         return self.attached
@@ -40,12 +40,15 @@ class FakeHost:
     def move_names_to_current_domain(self, spec: AttachSpec) -> AttachSpec:
         return spec
 
-    async def inspect(self, kind_or_container: str, *_arguments: object) -> object:
+    async def call(self, *_segments: str, **_options: object) -> object:
+        return [{"Id": container, "Names": ["/web"]} for container in self.container_ids if self.pid is not None]
+
+    async def inspect(self, kind_or_container: str, *_arguments: object, **_options: object) -> object:
         if kind_or_container != "containers":  # the datapath inspects an interface
-            return next(iter(self.attached), None)
+            return next((row for row in self.attached if row.container == kind_or_container), None)
         if self.pid is None:
             raise NoSuchObject("no such container")
-        return {"Name": "/web", "State": {"Pid": self.pid}}
+        return {"Id": CONTAINER, "Name": "/web", "State": {"Pid": self.pid}}
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         addresses = [
@@ -62,9 +65,16 @@ class FakeHost:
 
     async def start_router(self) -> ContainerReattacher:
         fake: Any = self
-        reattacher = ContainerReattacher(self.store, fake, fake, fake)
+        self.cache = cache_of(self)
+        reattacher = ContainerReattacher(self.store, self.cache, fake, fake)
         await reattacher.load_stored_specs()
         return reattacher
+
+    async def connect(self, reattacher: ContainerReattacher) -> None:
+        """Let the router connect to Docker, and finish its work."""
+        await reattacher.update_stored_specs()
+        async with watching(self.cache):
+            await trio.sleep(2 * DEADLINE_S)
 
     async def read_stored_addresses(self) -> list[tuple[object, ...]]:
         return [SPECS.decode(row).address_requests for row in (await self.store.read(TABLE)).values()]
@@ -78,24 +88,30 @@ async def host() -> FakeHost:
     return host
 
 
-async def test_a_restarted_container_keeps_its_addresses_mac_and_names(host: FakeHost) -> None:
-    host.attached.clear()
-    await (await host.start_router()).handle_event(START)
+async def test_a_restarted_container_keeps_its_addresses_mac_and_names(
+    host: FakeHost, autojump_clock: MockClock
+) -> None:
+    await host.start_router()
+    async with watching(host.cache):
+        host.attached.clear()
+        await send(host.cache, "start", CONTAINER)
     assert host.attached == [replace(ATTACHMENT, netns=Path("/proc/42/ns/net"))]
 
 
 @pytest.mark.parametrize(("pid", "attached", "stored"), [(42, 1, 1), (0, 0, 1), (None, 0, 0)])
 async def test_a_resync_handles_running_stopped_and_removed_containers(
-    host: FakeHost, pid: int | None, attached: int, stored: int
+    host: FakeHost, pid: int | None, attached: int, stored: int, autojump_clock: MockClock
 ) -> None:
     host.pid, host.attached = pid, []
-    await (await host.start_router()).reattach_all()
+    await host.connect(await host.start_router())
     assert (len(host.attached), len(await host.read_stored_addresses())) == (attached, stored)
 
 
-async def test_a_resync_updates_an_outdated_request_and_keeps_the_interface(host: FakeHost) -> None:
+async def test_a_resync_updates_an_outdated_request_and_keeps_the_interface(
+    host: FakeHost, autojump_clock: MockClock
+) -> None:
     host.attached = [replace(ATTACHMENT, addresses=(FREE,))]
-    await (await host.start_router()).reattach_all()
+    await host.connect(await host.start_router())
     assert len(host.attached) == 1
     assert await host.read_stored_addresses() == [(StaticIpRequest(FREE),)]
 
@@ -108,7 +124,7 @@ async def test_a_new_address_is_allocated_only_if_the_conflict_lasts(
     reattacher = await host.start_router()
     await reattacher.handle_detach(CONTAINER)
     host.attached, host.conflicts_until = [], trio.current_time() + conflict_s
-    await reattacher.handle_event(START)
+    await host.connect(reattacher)
     assert [attachment.addresses for attachment in host.attached] == [(address,)]
     assert await host.read_stored_addresses() == [(StaticIpRequest(address),)]
 
@@ -123,8 +139,12 @@ async def test_only_the_addresses_that_remain_after_a_detach_are_stored(
 
 
 @pytest.mark.parametrize(("kind", "stored"), [("die", 1), ("destroy", 0)])
-async def test_the_request_is_stored_until_the_container_is_removed(host: FakeHost, kind: str, stored: int) -> None:
-    await (await host.start_router()).handle_event(ContainerEvent(kind, CONTAINER))
+async def test_the_request_is_stored_until_the_container_is_removed(
+    host: FakeHost, kind: str, stored: int, autojump_clock: MockClock
+) -> None:
+    await host.start_router()
+    async with watching(host.cache):
+        await send(host.cache, kind, CONTAINER)
     assert len(await host.read_stored_addresses()) == stored
 
 
@@ -149,12 +169,15 @@ async def test_a_failed_container_does_not_stop_the_resync(
     await reattacher.handle_attach(AttachSpec(broken.container, Path()), broken)
     host.attached = []
     monkeypatch.setattr(host, "attach", attach_or_fail)
-    await reattacher.reattach_all()
+    host.container_ids.insert(0, broken.container)
+    await host.connect(reattacher)
     assert [attachment.container for attachment in host.attached] == [CONTAINER]
     assert "cannot reattach a restarted container" in caplog.messages
 
 
-async def test_the_request_of_an_interface_that_has_lost_all_addresses_is_deleted(host: FakeHost) -> None:
+async def test_the_request_of_an_interface_that_has_lost_all_addresses_is_deleted(
+    host: FakeHost, autojump_clock: MockClock
+) -> None:
     host.attached = [replace(ATTACHMENT, addresses=())]
-    await (await host.start_router()).reattach_all()
+    await host.connect(await host.start_router())
     assert await host.read_stored_addresses() == []

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.features.runtimes.docker.cached import cache_of
 from weave.api.errors import Conflict
 from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.daemon import DockerDaemon
@@ -27,12 +28,15 @@ class FakeEngine:
             return None
         if segments == ("networks",):
             return [{"Id": "n1", "Name": "mesh"}]
-        return [{"Names": [f"/{name}"], "NetworkSettings": {"Networks": {"mesh": {}}}} for name in self.containers]
+        return [
+            {"Id": name, "Names": [f"/{name}"], "NetworkSettings": {"Networks": {"mesh": {}}}}
+            for name in self.containers
+        ]
 
 
 async def remove(engine: Any, *, force: bool, known: tuple[str, ...] = ("mesh",)) -> list[str]:
     registry: Any = SimpleNamespace(docker_network_names=lambda: known)
-    return await remove_networks(DockerDaemon(engine), registry, force=force)
+    return await remove_networks(DockerDaemon(engine), cache_of(engine), registry, force=force)
 
 
 async def test_an_unused_network_is_removed() -> None:

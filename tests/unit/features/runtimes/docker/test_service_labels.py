@@ -2,34 +2,30 @@
 
 import logging
 from collections.abc import Sequence
-from typing import Any
 
 import pytest
 
-from tests.unit.features.runtimes.docker.labelled_container import CONTAINER, FakeContainers, FakeEngine
+from tests.unit.features.runtimes.docker.cached import cache_of
+from tests.unit.features.runtimes.docker.labelled_container import CONTAINER, FakeContainers, labelled
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.services import LABEL, ServiceSpec, parse_service_label
-from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
-from weave.features.runtimes.docker.events import ContainerEvent
+from weave.controllers.containers.runtime_labels import LabelledServices, labels_for_policy_selectors
 from weave.features.runtimes.docker.service_labels import ServiceLabelController
 from weave.model.addresses import parse_network
 
-STARTED = ContainerEvent("start", CONTAINER, attribute_keys=frozenset([LABEL]))
-
 
 async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:
-    """Start the container, then have the daemon answer again; return what was defined."""
+    """Start the container twice, and a container of another network; return what was defined."""
     defined: list[tuple[ServiceSpec, list[AddressRequest]]] = []
 
     async def define(spec: ServiceSpec, requests: Sequence[AddressRequest]) -> None:
         defined.append((spec, list(requests)))
 
-    services: Any = ServiceLabelController(FakeEngine(label), FakeContainers(), define)  # type: ignore[arg-type]
-
-    await services.handle_event(ContainerEvent("rename", CONTAINER))
+    ServiceLabelController(cache := cache_of(None), LabelledServices(FakeContainers(), define))  # type: ignore[arg-type]
+    await cache.on_renamed(labelled(label))
     assert not defined
-    await services.handle_event(STARTED)
-    await services.define_labelled_services()
+    for container in (labelled(label), labelled(label), labelled(label, "another network's")):
+        await cache.on_started(container)
     return defined
 
 
@@ -48,10 +44,10 @@ async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 
 
 async def test_a_label_without_effect_is_a_warning_until_the_container_is_removed() -> None:
-    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), None)  # type: ignore[arg-type]
-    await labels.handle_event(STARTED)
+    labels = ServiceLabelController(cache := cache_of(None), LabelledServices(FakeContainers(), None))  # type: ignore[arg-type]
+    await cache.on_started(labelled("shop"))
     assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0].cause
-    await labels.handle_event(ContainerEvent("destroy", CONTAINER))
+    await cache.on_removed(CONTAINER)
     assert not labels.warnings()
 
 

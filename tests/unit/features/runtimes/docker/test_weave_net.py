@@ -14,6 +14,7 @@ from trio.testing import wait_all_tasks_blocked
 from store import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import fake_host
+from tests.unit.features.runtimes.docker.cached import cache_of
 from weave.api.severity import BROKEN, WARNING
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.weave_net import dns
@@ -48,8 +49,8 @@ class FakeHost:
             for name, row in self.containers.items()
         ]
 
-    async def inspect(self, _kind: str, name: str, _format: str) -> Mapping[str, Any]:
-        return self.containers[name]
+    async def inspect(self, _kind: str, name: str, _format: str, **_options: object) -> Mapping[str, Any]:
+        return {**self.containers[name], "Id": name, "Name": name}
 
     async def take_over(self) -> WeaveNetContainers:
         await write_record(self.store, TakeoverRecord(deleted_devices=DEVICES))
@@ -58,7 +59,7 @@ class FakeHost:
     async def start_router(self) -> WeaveNetContainers:
         attachments: Any = [SimpleNamespace(container=name) for name in self.attached]
         daemon = DockerDaemon(self)  # type: ignore[arg-type]
-        controller = WeaveNetContainers(self.store, daemon, lambda: attachments, lambda: [DOCKER0])
+        controller = WeaveNetContainers(self.store, daemon, cache_of(self), lambda: attachments, lambda: [DOCKER0])
         await controller.restore_state()
         await controller.reconciler.reconcile_now()
         return controller

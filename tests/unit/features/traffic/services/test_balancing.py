@@ -17,7 +17,7 @@ from weave.features.traffic.services.balancing import (
     services_sharing_external_ips,
 )
 from weave.features.traffic.services.definitions.networks import backends_in_subnets
-from weave.features.traffic.services.gossip import Backend, BackendState, Service
+from weave.features.traffic.services.gossip import Backend, BackendState, Service, decode_backends, encode_backends
 from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
@@ -61,6 +61,12 @@ def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
     hosts = UsableBackendHosts(me, frozenset(reachable), last_resort=frozenset(recent))
     assert eligible_backends(backends_in_subnets(SHOP, BACKENDS, [V4]), hosts, prefer_local=prefer_local) == expected
     assert eligible_backends(backends_in_subnets(SHOP, BACKENDS, [V6]), hosts, prefer_local=prefer_local) == []
+
+
+@pytest.mark.parametrize(("other", "expected"), [(BackendState.UP, [WEB2]), (BackendState.DOWN, [WEB1])])
+def test_a_paused_backend_is_the_last_choice(other: BackendState, expected: list[IPAddress]) -> None:
+    paused = decode_backends(encode_backends([Backend(WEB1, BackendState.UP, is_paused=True)]))
+    assert eligible_backends({H1: paused, H2: (Backend(WEB2, other),)}, ALL, prefer_local=True) == expected
 
 
 def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_connections() -> None:

@@ -39,7 +39,9 @@ async def test_a_backend_stays_up_while_its_health_check_cannot_run(
         for _ in range(5):
             await trio.sleep_until(backends.next_check_at)
             await backends.run_due_health_checks(None, lambda: None)
-    assert [backend.state for backend in backends.take_changed_backends(lambda *_: False)["shop"]] == [BackendState.UP]
+    assert [backend.state for backend in backends.take_changed_backends(lambda *_: False, {})["shop"]] == [
+        BackendState.UP
+    ]
     assert caplog.messages == ["health check postponed"]
 
 

@@ -98,4 +98,4 @@ async def test_a_forwarder_in_several_networks_checks_its_target_once(monkeypatc
         backends.select_backends(["nas"], {"nas": nas}, [replace(forwarder, addresses=addresses)], lambda _: [])
         await backends.run_due_health_checks(None, lambda: None)
     assert len(checks) == 1
-    assert [row.state for row in backends.take_changed_backends(lambda *_: False)["nas"]] == [BackendState.UP] * 2
+    assert [row.state for row in backends.take_changed_backends(lambda *_: False, {})["nas"]] == [BackendState.UP] * 2

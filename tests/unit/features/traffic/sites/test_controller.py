@@ -27,7 +27,7 @@ from weave.hooks import Hook
 from weave.mesh import channels
 from weave.mesh.peers import MeshConfig
 from weave.model.networks import NetworkMap
-from weave.model.runtime_containers import ContainerDetails, ContainerNetworking, Health, RuntimeContainer
+from weave.model.runtime_containers import ContainerDetails, ContainerNetworking, Health, RuntimeContainer, Unready
 from weave.net.model import Endpoint
 
 SITE = {"weave.site": "a.example.com 80"}
@@ -181,6 +181,15 @@ async def test_drained_and_unhealthy_containers_are_no_servers(host: Host, autoj
     host.running["shop2"] = replace(host.running["shop2"], health=Health.UNHEALTHY)
     await host.sites.set_drained("shop1", is_drained=False)
     await host.settle()
+    assert host.servers() == ["http://10.32.0.2:80"]
+
+
+async def test_a_paused_container_is_a_server_only_if_no_other_is_up(host: Host, autojump_clock) -> None:
+    await host.start(3, "shop2", SITE)
+    host.inventory.set_unready_containers("docker", {"shop1": Unready.PAUSED})
+    await host.settle()
+    assert host.servers() == ["http://10.32.0.3:80"]
+    await host.stop("shop2")
     assert host.servers() == ["http://10.32.0.2:80"]
 
 

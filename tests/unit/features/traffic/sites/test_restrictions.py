@@ -36,7 +36,7 @@ GATEWAY = "172.18.0.1"
 )
 def test_only_a_clear_typo_in_a_login_closes_the_site(labels: dict[str, str], is_closed: bool) -> None:
     details = ContainerDetails(container_id="id", name="web", labels=SITE | labels, exposed_ports=frozenset({80}))
-    gossiped = select_site_containers([details], (), (), SETTINGS, ())["id"]
+    gossiped = select_site_containers([details], (), (), SETTINGS, (), {})["id"]
     assert bool(Member.parse(ME, gossiped).error) == is_closed
 
 

@@ -189,7 +189,7 @@ def test_only_enabled_containers_and_proxies_are_published() -> None:
         replace(inherited, container_id="disabled", labels={"traefik.http.routers.x.rule": "Host(`a`)"}),
         replace(inherited, container_id="large", labels={"traefik.enable": "1", "traefik.x": "x" * MAX_LABEL_BYTES}),
     ]
-    entries = select_site_containers(running, (), (), SETTINGS, drained={"proxy"})
+    entries = select_site_containers(running, (), (), SETTINGS, drained={"proxy"}, unready={})
     assert (list(entries), entries["proxy"].state) == (["proxy", "large"], BackendState.DRAINING)
     assert (entries["large"].labels, entries["large"].has_too_many_labels) == ((), True)
     assert CONTAINERS.decode("large", CONTAINERS.encode(entries["large"])) == entries["large"]
@@ -198,7 +198,9 @@ def test_only_enabled_containers_and_proxies_are_published() -> None:
 def test_a_container_that_shares_a_network_namespace_has_the_ips_of_its_owner() -> None:
     address = ip_interface("10.32.0.7/12")
     torrent = ContainerDetails(container_id="torrent", name="x", labels={"weave.site": "a.test 80"}, netns_owner="vpn")
-    entries = select_site_containers([torrent], [Endpoint("mac", (address,), "vpn", "eth0", None)], (), SETTINGS, ())
+    entries = select_site_containers(
+        [torrent], [Endpoint("mac", (address,), "vpn", "eth0", None)], (), SETTINGS, (), {}
+    )
     assert [own for own, _ in entries["torrent"].addresses] == [address]
 
 

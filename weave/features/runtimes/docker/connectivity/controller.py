@@ -7,7 +7,6 @@ earlier release has started has no record. It keeps its traffic, and gets a find
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from math import inf
 
 import trio
 
@@ -21,6 +20,7 @@ from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.restrictions import Restrictions
 from weave.errors import EnvironmentFailure
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.connectivity import findings
 from weave.features.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
 from weave.features.runtimes.docker.connectivity.forwarding import list_ipv6_interfaces, list_uplinks
@@ -43,7 +43,7 @@ from weave.features.runtimes.docker.connectivity.state import (
 )
 from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.engine import JoiningContainer
-from weave.features.runtimes.docker.events import HEALTH_STATUS, ContainerEvent
+from weave.features.runtimes.docker.events import ContainerEvent
 from weave.model.addresses import IPAddress, ip_interface, mac_bytes
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.model.runtime_containers import PublishedPort, RuntimeContainer
@@ -51,8 +51,6 @@ from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler
 
 DEBOUNCE_S = 1.0
 """The delay before Docker is queried for the findings. It keeps the queries out of the recreation of a network."""
-SETTLE_S = 3.0
-"""How long Docker is polled after an event. Docker reports a changed network before it updates its container list."""
 RESYNC_S = 60.0
 
 
@@ -64,6 +62,7 @@ class ConnectivityController:
         bridge: str,
         *,
         daemon: DockerDaemon,
+        cache: ContainerCache,
         records: ConnectivityRecords,
         ipv6: Ipv6Controller,
         isolation: NetworkIsolation,
@@ -74,6 +73,7 @@ class ConnectivityController:
         self.ipv6 = ipv6
         self._bridge = bridge
         self._daemon = daemon
+        self._cache = cache
         self._records = records
         self._isolation = isolation
         self._inventory = inventory
@@ -86,7 +86,6 @@ class ConnectivityController:
         self._listing = DockerListing()
         self._bridge_defaults: Mapping[str, str] = {}
         self._bridge_defaults_error = ""
-        self._poll_until = -inf
         self._reconciler = Reconciler(
             "docker-options",
             self._reconcile,
@@ -94,6 +93,7 @@ class ConnectivityController:
             debounce_s=DEBOUNCE_S,
             resync_s=RESYNC_S,
         )
+        cache.on_changed.subscribe(self._handle_containers_changed)
         isolation.restriction_sources.subscribe(self._build_restrictions)
         inventory.weave_dnat_sources.subscribe(self._is_dnated)
         inventory.host_binding_sources.subscribe(self._apply_host_bindings)
@@ -163,16 +163,15 @@ class ConnectivityController:
             self._joining_endpoints.discard(endpoint)
             self.handle_interfaces_changed()
 
-    async def handle_event(self, event: ContainerEvent) -> None:
-        """Query Docker after a change; at once if the rules of a container may depend on the result."""
-        if self._records.endpoints and event.action in ("start", "network-connect", "network-disconnect"):
-            self._poll_until = trio.current_time() + SETTLE_S
-            self._reconciler.trigger_at(trio.current_time())
-        elif event.action != HEALTH_STATUS:
-            delay_s = DEBOUNCE_S if self._records.endpoints else BURST_DEBOUNCE_S
-            self._reconciler.trigger_at(trio.current_time() + delay_s)
+    def handle_event(self, event: ContainerEvent) -> None:
+        """Read the networks after a change; at once if the rules of a container may depend on the result."""
+        if not event.container or event.action in ("start", "network-connect", "network-disconnect"):
+            self._handle_containers_changed()
 
-    async def handle_connected(self) -> None:
+    def _handle_containers_changed(self) -> None:
+        self._reconciler.trigger_at(trio.current_time() + (0 if self._records.endpoints else BURST_DEBOUNCE_S))
+
+    def handle_connected(self) -> None:
         """Query a Docker daemon that has begun to serve its API."""
         self._reconciler.trigger_at(trio.current_time())
 
@@ -232,7 +231,7 @@ class ConnectivityController:
         before = (dict(self._records.networks), dict(self._records.endpoints))
         if self._daemon.is_serving_api():
             settled = self._records.networks.keys() - self._new_networks
-            self._listing = await read_listing(self._daemon.engine)
+            self._listing = await read_listing(self._daemon.engine, self._cache)
             self._refresh_bridge_defaults()
             self._update_records(settled)
         endpoints = self._records.endpoints
@@ -241,7 +240,7 @@ class ConnectivityController:
         if before != (self._records.networks, endpoints) or not endpoints:
             self._isolation.reconcile_restrictions()
             self.ipv6.trigger()
-        if trio.current_time() < self._poll_until or any(record.listed_ports is None for record in endpoints.values()):
+        if any(record.listed_ports is None for record in endpoints.values()):
             self._reconciler.trigger()
         await self._records.save()
 

@@ -1,6 +1,7 @@
 """Build the controllers for the options and the IPv6 of Docker networks."""
 
 from weave.controllers.router_core import RouterCore
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.features.runtimes.docker.connectivity.ipv6 import Ipv6Controller
 from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
@@ -8,7 +9,9 @@ from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.published_ports.feature import PublishedPorts
 
 
-def build_connectivity(core: RouterCore, ports: PublishedPorts, daemon: DockerDaemon) -> ConnectivityController:
+def build_connectivity(
+    core: RouterCore, ports: PublishedPorts, daemon: DockerDaemon, cache: ContainerCache
+) -> ConnectivityController:
     """Build the controllers, and subscribe them to the router's hooks."""
     records = ConnectivityRecords(core.mirrored_store)
     ipv6 = Ipv6Controller(
@@ -23,6 +26,7 @@ def build_connectivity(core: RouterCore, ports: PublishedPorts, daemon: DockerDa
     controller = ConnectivityController(
         core.settings.bridge,
         daemon=daemon,
+        cache=cache,
         records=records,
         ipv6=ipv6,
         isolation=core.networks.isolation,

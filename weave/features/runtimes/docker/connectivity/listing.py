@@ -1,21 +1,16 @@
 """Read the networks and the published ports of Docker's running containers."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, cast
 
 from weave.defaults import MAX_PORT
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.connectivity.state import DYNAMIC, PROTOCOL_NUMBERS
+from weave.features.runtimes.docker.container import DockerContainer
 from weave.features.runtimes.docker.daemon import DockerNetworkInfo, parse_network_info
 from weave.features.runtimes.docker.driver.aliases import NAMES
-from weave.features.runtimes.docker.engine import (
-    DockerApiClient,
-    NoSuchObject,
-    container_name_in_list,
-    translate_parse_errors,
-)
-from weave.features.runtimes.docker.inventory import parse_container
+from weave.features.runtimes.docker.engine import DockerApiClient, translate_parse_errors
 from weave.model.addresses import ip_address
 from weave.model.runtime_containers import PublishedPort
 
@@ -25,7 +20,7 @@ LAN_DRIVERS = ("macvlan", "ipvlan")
 
 @dataclass(frozen=True, slots=True)
 class ListedContainer:
-    """A running container."""
+    """A running container, joined with its networks."""
 
     container_id: str
     name: str
@@ -33,8 +28,13 @@ class ListedContainer:
     gateway_endpoint: str
     """The endpoint that would provide the default route if the weave networks were bridge networks."""
     ports: tuple[PublishedPort, ...]
-    has_lost_ports: bool = False
-    """Docker has bound none of the ports that the container requests."""
+    requests_ports: bool = False
+
+    @property
+    def has_lost_ports(self) -> bool:
+        """Return whether a LAN network has kept Docker from binding any of the ports that the container requests."""
+        has_both = self.external_networks(*LAN_DRIVERS) and self.external_networks(*NAMES)
+        return bool(self.requests_ports and not self.ports and has_both)
 
     @property
     def has_weave_network(self) -> bool:
@@ -69,24 +69,17 @@ class DockerListing:
         return tuple(sorted(ports, key=str))
 
 
-async def read_listing(engine: DockerApiClient) -> DockerListing:
-    """Query Docker; raise `EnvironmentFailure` if that fails."""
-    entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json"))
+async def read_listing(engine: DockerApiClient, cache: ContainerCache) -> DockerListing:
+    """Combine the cached containers with Docker's networks; raise `EnvironmentFailure` if a query fails."""
+    running = [container for container in await cache.read() if container.is_running]
     networks = {network.network_id: network for network in await read_networks(engine)}
-    with translate_parse_errors("containers"):
-        containers = [
-            _parse_listed_container(entry, networks) for entry in entries if entry.get("State") != "restarting"
-        ]
-        return DockerListing(
-            [network for network in networks.values() if network.driver in NAMES],
-            [
-                replace(container, has_lost_ports=await _has_lost_ports(engine, container))
-                for container in containers
-                if container.has_weave_network
-            ],
-            [port for container in containers if not container.has_weave_network for port in container.ports],
-            [network for network in networks.values() if network.driver == "bridge"],
-        )
+    containers = [_add_networks(container, networks) for container in running]
+    return DockerListing(
+        [network for network in networks.values() if network.driver in NAMES],
+        [container for container in containers if container.has_weave_network],
+        [port for container in containers if not container.has_weave_network for port in container.ports],
+        [network for network in networks.values() if network.driver == "bridge"],
+    )
 
 
 async def read_networks(engine: DockerApiClient) -> list[DockerNetworkInfo]:
@@ -114,29 +107,20 @@ def parse_port_map(bindings: Any) -> tuple[PublishedPort, ...]:
         )
 
 
-def _parse_listed_container(entry: Mapping[str, Any], networks: Mapping[str, DockerNetworkInfo]) -> ListedContainer:
-    endpoints = [
-        (endpoint, networks[endpoint["NetworkID"]])
-        for endpoint in ((entry.get("NetworkSettings") or {}).get("Networks") or {}).values()
-        if endpoint.get("NetworkID") in networks and endpoint.get("EndpointID")
-    ]
+def _add_networks(container: DockerContainer, networks: Mapping[str, DockerNetworkInfo]) -> ListedContainer:
+    endpoints = {
+        endpoint: networks[endpoint.network_id] for endpoint in container.endpoints if endpoint.network_id in networks
+    }
     ranks = {
-        endpoint["EndpointID"]: (-endpoint.get("GwPriority", 0), -len(network.ip_versions), network.name)
-        for endpoint, network in endpoints
+        endpoint.endpoint_id: (-endpoint.gateway_priority, -len(network.ip_versions), network.name)
+        for endpoint, network in endpoints.items()
         if not network.is_internal
     }
     return ListedContainer(
-        str(entry["Id"]),
-        container_name_in_list(entry),
-        {endpoint["EndpointID"]: network for endpoint, network in endpoints},
+        container.container_id,
+        container.name,
+        {endpoint.endpoint_id: network for endpoint, network in endpoints.items()},
         min(ranks, key=ranks.__getitem__, default=""),
-        tuple(sorted(parse_container(entry, has_userland_proxy=True).networking.published_ports, key=str)),
+        container.published_ports,
+        container.inspection.requests_published_ports,
     )
-
-
-async def _has_lost_ports(engine: DockerApiClient, container: ListedContainer) -> bool:
-    if not container.ports and container.external_networks(*LAN_DRIVERS) and container.external_networks(*NAMES):
-        with suppress(NoSuchObject):
-            config = (await engine.inspect("containers", container.container_id, "json"))["HostConfig"]
-            return bool(config.get("PortBindings") or config.get("PublishAllPorts"))
-    return False

@@ -20,17 +20,15 @@ from typing import Any
 
 import trio
 
+from weave.api.services import ONE_OFF_LABEL
+from weave.controllers.networks.compose import ComposeServiceDigests, digest_compose_service
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
 from weave.controllers.networks.subnet_allocator import build_overlap_error
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.runtimes.docker.daemon import (
-    DockerContainerInfo,
-    DockerDaemon,
-    DockerNetworkInfo,
-    parse_network_info,
-)
+from weave.features.runtimes.docker.container import DockerContainer
+from weave.features.runtimes.docker.daemon import DockerDaemon, DockerNetworkInfo, parse_network_info
 from weave.features.runtimes.docker.driver.aliases import DRIVER
 from weave.features.runtimes.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.logs import fields
@@ -193,14 +191,12 @@ class NetworkProvisioner:
         ]
         return replace(network, ipam_pools=pools)
 
-    async def publish_network(
-        self, network: DockerNetworkInfo, containers: Collection[DockerContainerInfo] = ()
-    ) -> None:
+    async def publish_network(self, network: DockerNetworkInfo, containers: Collection[DockerContainer] = ()) -> None:
         """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
         if await self._withdraw_if_subnet_conflicts(network):
             return
         services = {
-            container.compose_service_digests for container in containers if network.name in container.network_names
+            _digest_compose_service(container) for container in containers if network.name in container.network_names
         }
         dedicated = self._subnet_allocator.exclude_shared_subnets(network.subnets)
         await self._network_registry.put(
@@ -319,3 +315,11 @@ def _build_ipam_config(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict
         "Subnet": str(subnet),
         **{key: configured[key] for key in ("IPRange", "Gateway", "AuxiliaryAddresses") if configured.get(key)},
     }
+
+
+def _digest_compose_service(container: DockerContainer) -> ComposeServiceDigests | None:
+    """Return the Compose service of a running container, with the digests of its configuration."""
+    name, config_hash = (container.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash"))
+    if not name or not container.is_running or container.labels.get(ONE_OFF_LABEL) == "True":
+        return None
+    return digest_compose_service(name, config_hash, container.image, container.image_id, container.command)

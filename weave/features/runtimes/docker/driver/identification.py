@@ -14,7 +14,9 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon, ListedEndpoint
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer, ListedEndpoint
+from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.policy_labels import PolicyLabelRecord, inherit_policy_labels
 from weave.features.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
 from weave.features.runtimes.docker.names import is_provisional
@@ -24,7 +26,7 @@ from weave.system.reconciler import Reconciler
 STARTING_INTERVAL_S = 0.5
 """The poll interval while Docker starts its containers."""
 RESYNC_S = 30.0
-"""Docker's events and reconnections trigger a pass. The resync covers a lost event."""
+"""Each change of the cache triggers a pass. The resync covers an attachment that is newer than that change."""
 
 
 class ContainerIdentifier:
@@ -34,13 +36,15 @@ class ContainerIdentifier:
         self,
         *,
         daemon: DockerDaemon,
+        cache: ContainerCache,
         containers: AttachmentManager,
         sandboxes: SandboxTracker,
         policy_labels: PolicyLabelRecord,
-        on_identified: Callable[[Sandbox, ListedEndpoint], None],
+        on_identified: Callable[[Sandbox, DockerContainer, ListedEndpoint], None],
     ) -> None:
         """`on_identified` is called for each endpoint whose provisional container id has been replaced."""
         self._daemon = daemon
+        self._cache = cache
         self._attachment_manager = containers
         self._sandboxes = sandboxes
         self._policy_label_record = policy_labels
@@ -62,7 +66,7 @@ class ContainerIdentifier:
             self.reconciler.trigger_at(trio.current_time() + STARTING_INTERVAL_S)
             return
         try:
-            containers = await self._daemon.read_containers()
+            containers = [container for container in await self._cache.read() if container.is_running]
         except EnvironmentFailure as exc:
             failed, errors = provisional, [str(exc)]
         else:
@@ -72,7 +76,7 @@ class ContainerIdentifier:
             raise EnvironmentFailure(errors[0])
 
     async def _identify_all(
-        self, attachments: Sequence[ContainerAttachment], containers: Sequence[DockerContainerInfo]
+        self, attachments: Sequence[ContainerAttachment], containers: Sequence[DockerContainer]
     ) -> tuple[list[ContainerAttachment], list[str]]:
         """Identify the attachments that Docker lists; return those that have failed, and their errors."""
         failed, errors = [], []
@@ -84,18 +88,20 @@ class ContainerIdentifier:
                 errors.append(f"container {short_id(attachment.container)}: {exc}")
         return failed, errors
 
-    async def _identify(self, attachment: ContainerAttachment, containers: Sequence[DockerContainerInfo]) -> None:
+    async def _identify(self, attachment: ContainerAttachment, containers: Sequence[DockerContainer]) -> None:
         for container in containers:
             for endpoint in container.endpoints:
                 if not _is_same_interface(attachment, container, endpoint):
                     continue
-                complete = await inherit_policy_labels(self._daemon.engine, container.container_id, container.labels)
+                complete = await inherit_policy_labels(
+                    self._daemon.engine, container.container_id, container.labels_with_volume
+                )
                 await self._policy_label_record.add(complete)
                 labels = labels_for_policy_selectors(complete)
                 if not is_provisional(attachment):
                     await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
                 elif sandbox := await self._sandboxes.identify(endpoint.endpoint_id, container, labels):
-                    self._on_identified(sandbox, endpoint)
+                    self._on_identified(sandbox, container, endpoint)
                 return
 
     async def _close(self, attachments: Sequence[ContainerAttachment]) -> None:
@@ -110,9 +116,7 @@ def _lacks_record(attachment: ContainerAttachment) -> bool:
     return attachment.network is None and LABELS_UNKNOWN in attachment.labels
 
 
-def _is_same_interface(
-    attachment: ContainerAttachment, container: DockerContainerInfo, endpoint: ListedEndpoint
-) -> bool:
+def _is_same_interface(attachment: ContainerAttachment, container: DockerContainer, endpoint: ListedEndpoint) -> bool:
     if attachment.network is None:
         return (attachment.container, attachment.mac) == (container.container_id, endpoint.mac)
     return attachment.network == DOCKER_PREFIX + endpoint.endpoint_id

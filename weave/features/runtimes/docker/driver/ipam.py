@@ -14,6 +14,9 @@ of a container stay reserved for it on this host. After its removal, a new conta
 if it is free. Previous addresses never keep a container from starting: a full pool reclaims them. The `RestartQueue`
 makes containers that restart together start one at a time.
 
+That detection is a guess. So a container gets its previous address only if no other container of the network is
+starting, and `Join`, which knows the container, refuses an address that was meant for another container.
+
 At boot, Docker starts its containers concurrently and serves no API, so the driver cannot identify them. If several
 containers have a previous address in a subnet, the driver refuses their requests, and `late_start` starts them.
 """
@@ -36,8 +39,10 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.previous_addresses import PREVIOUS_KINDS, ReservationKind
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
-from weave.features.runtimes.docker.driver.container_locks import ContainerLockProbe
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer
+from weave.features.runtimes.docker.daemon import DockerDaemon
+from weave.features.runtimes.docker.driver.container_locks import MAX_INSPECTED, ContainerLockProbe
 from weave.features.runtimes.docker.driver.protocol import Request
 from weave.features.runtimes.docker.driver.restart_queue import RestartQueue
 from weave.logs import fields
@@ -95,6 +100,7 @@ class DockerIpamDriver:
         address_manager: AddressManager,
         networks: NetworkController,
         daemon: DockerDaemon,
+        cache: ContainerCache,
         containers: AttachmentManager,
     ) -> None:
         self.container_locks = ContainerLockProbe(daemon.engine)
@@ -105,6 +111,7 @@ class DockerIpamDriver:
         self._previous_address_store = networks.previous_addresses
         self._allocation_timeouts = networks.allocation_timeouts
         self._daemon = daemon
+        self._cache = cache
         self._restart_queue = RestartQueue(daemon, self.container_locks, self._has_previous_ips)
         self._reclaim_lock = trio.Lock()
         self._awaiting_join_since: dict[str, float] = {}
@@ -112,6 +119,8 @@ class DockerIpamDriver:
         """The names of the containers that have a static IP."""
         self._starting_container_name = ""
         """The name of the container that the router itself is starting."""
+        self._guessed_names: dict[IPAddress, str] = {}
+        """The container for which each previous address was allocated, until `Join`."""
         self._pools_being_created: set[str] = set()
         """The pools of networks that Docker is creating."""
         self._used_pools: dict[str, IPNetwork] = {}
@@ -120,7 +129,7 @@ class DockerIpamDriver:
         """The gateway and auxiliary addresses of all networks, which are never allocated."""
 
     def set_starting_container_name(self, name: str) -> None:
-        """Attribute Docker's address requests to the container `name`, until this is called with an empty name."""
+        """Expect an address request of the container `name`, until this is called with an empty name."""
         self._starting_container_name = name
 
     # -- pools --------------------------------------------------------------------------------------------------------
@@ -268,32 +277,41 @@ class DockerIpamDriver:
         """Allocate a container's previous address again, unless that address is in use."""
         if previous_address is None:
             return None
-        return await self._previous_address_store.reallocate_previous_ip(
-            _new_provisional_owner_id(), previous_address, subnet
-        )
+        store = self._previous_address_store
+        allocated = await store.reallocate_previous_ip(_new_provisional_owner_id(), previous_address, subnet)
+        for reservation in store.list_reservations(*PREVIOUS_KINDS):
+            if allocated is not None and previous_address in reservation.addresses:
+                self._guessed_names[previous_address] = reservation.name
+        return allocated
+
+    def verify_guess(self, name: str, addresses: Collection[IPAddress]) -> None:
+        """Raise `LocalError` if the joining container `name` has got the previous address of another container."""
+        for address in addresses:
+            guessed = self._guessed_names.get(address, name)
+            if guessed != name and address not in self._previous_address_store.list_previous_ips(name):
+                raise LocalError(f"{address} is reserved for {guessed}, which is starting too; repeat the command")
 
     async def _infer_container_ip_config(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
         """Identify the container for which Docker requests an address."""
         used = self._list_local_ips()
-        last = {
-            name: address
+        previous = [
+            (name, address)
             for name in self._previous_address_store.list_container_names()
             for address in reversed(self._previous_address_store.list_previous_ips(name))
-            if self._subnet_allocator.find_subnet(address) == subnet and address not in used
-        }
+            if self._subnet_allocator.find_subnet(address) == subnet
+        ]
+        last = {name: address for name, address in previous if address not in used}
         is_common = subnet in self._address_manager.default_subnets
         if is_common:  # a container in several networks fails to start unless the driver identifies it
             await self._daemon.ping_if_unresponsive()
-        containers = await self._daemon.list_containers()
+        containers = await self._cache.refresh()
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving_api():
                 raise LocalError(DEFERRED)
             reservations = self._previous_address_store.list_reservations(ReservationKind.PERMANENT)
             uses_host_prefix = is_common and any(len(reservation.addresses) > 1 for reservation in reservations)
-            return StartingContainerIpConfig(
-                next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name),
-                uses_host_prefix,
-            )
+            is_only_container = len(last) == 1 and not self._daemon.is_serving_api()
+            return StartingContainerIpConfig(next(iter(last.values())) if is_only_container else None, uses_host_prefix)
         await self.sync_ip_reservations(containers)
         stopped = {container.name for container in containers if not container.is_running}
         preferred = self._previous_address_store.find_preferred_ips(subnet, stopped)
@@ -301,19 +319,26 @@ class DockerIpamDriver:
         several = {
             container.name for container in containers if len(container.network_names) > 1 and is_common
         } & stopped
-        return await self._identify_starting_container(last.keys() & stopped | several, last, several)
+        served = {name for name, _ in previous} - last.keys()
+        starting = await self._find_starting(last.keys() & stopped | several, stopped - served, is_common=is_common)
+        if len(starting) > 1:  # of two starting containers, none gets its previous IP
+            return StartingContainerIpConfig(None, bool(await self.container_locks.find_locked(several, limit=1)))
+        return StartingContainerIpConfig(last.get(min(starting, default="")), bool(starting & several))
 
-    async def _identify_starting_container(
-        self, candidates: set[str], previous_ips: Mapping[str, IPAddress], in_several_networks: set[str]
-    ) -> StartingContainerIpConfig:
-        """Return the settings of the candidate that starts. Of two or more candidates, none gets its previous IP."""
-        find_locked = self.container_locks.find_locked
-        starting = candidates & {self._starting_container_name} or await find_locked(candidates, limit=2)
-        if len(starting) > 1:
-            return StartingContainerIpConfig(None, bool(await find_locked(in_several_networks, limit=1)))
-        return StartingContainerIpConfig(
-            previous_ips.get(min(starting, default="")), bool(starting & in_several_networks)
-        )
+    async def _find_starting(self, candidates: set[str], requesters: set[str], *, is_common: bool) -> set[str]:
+        """Return the starting candidates. If there is just one, add any other possible requester that starts."""
+        expected = candidates & {self._starting_container_name}
+        starting = expected or await self.container_locks.find_locked(candidates, limit=2)
+        if len(starting) != 1:
+            return starting
+        containers = self._cache.containers.values()
+        networks = {network for own in containers if own.name in starting for network in own.network_names}
+        networks.update(self._network_registry.docker_network_names() if is_common else ())
+        unprobed = requesters - (expected or candidates)
+        rivals = [other for other in containers if other.name in unprobed and other.network_names & networks]
+        rivals.sort(key=lambda rival: rival.state != "restarting")  # the newest follow
+        names = [rival.name for rival in rivals[:MAX_INSPECTED]]
+        return starting | await self.container_locks.find_locked(names, limit=1)
 
     async def release_address(self, request: Request) -> Mapping[str, object]:
         """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP.
@@ -333,6 +358,7 @@ class DockerIpamDriver:
 
     def release_provisional_addresses(self, addresses: Collection[IPAddress]) -> None:
         """Release the provisional IPAM allocations of these IPs, at Docker's `Join` or after a failed start."""
+        self._guessed_names = {ip: name for ip, name in self._guessed_names.items() if ip not in addresses}
         for owner, held in self.provisional_allocations():
             if held.ip in addresses:
                 self._address_manager.ipam.start_release(owner, held.ip)
@@ -417,7 +443,7 @@ class DockerIpamDriver:
         await store.reserve_ips(ReservationKind.TEMPORARY, name, temporary)
 
     async def reserve_missing_ips(self, name: str, addresses: Collection[IPAddress]) -> None:
-        """Reserve one of a running container's IPs in each subnet in which the container has no reserved IP.
+        """Reserve one of a container's IPs in each subnet in which the container has no reserved IP.
 
         An existing reservation is never replaced, because the container's current IP may be temporary. A renamed
         container has its previous IP among the preferred IPs.
@@ -448,7 +474,7 @@ class DockerIpamDriver:
         """Replace the `outdated` reserved addresses by those of the networks that Docker lists now."""
         self.auxiliary_addresses = (self.auxiliary_addresses - outdated).union(*current)
 
-    async def sync_ip_reservations(self, containers: Collection[DockerContainerInfo]) -> None:
+    async def sync_ip_reservations(self, containers: Collection[DockerContainer]) -> None:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
         store = self._previous_address_store

@@ -28,9 +28,11 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import DOCKER_PREFIX, STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.features.runtimes.docker.connectivity.options import refuse_invalid_options
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon, ListedEndpoint
+from weave.features.runtimes.docker.container import DockerContainer, ListedEndpoint
+from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver.aliases import DRIVER
 from weave.features.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.features.runtimes.docker.driver.identification import STARTING_INTERVAL_S, ContainerIdentifier
@@ -44,7 +46,6 @@ from weave.features.runtimes.docker.driver.policy_labels import (
 from weave.features.runtimes.docker.driver.protocol import Handler, Request
 from weave.features.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
 from weave.features.runtimes.docker.engine import JoiningContainer
-from weave.features.runtimes.docker.events import ContainerEvent
 from weave.features.runtimes.docker.hairpin import HairpinRule
 from weave.features.runtimes.docker.names import DockerDnsController, is_provisional
 from weave.hooks import AsyncHook
@@ -95,6 +96,7 @@ class DockerDriver:
         *,
         local_peer: PeerName,
         daemon: DockerDaemon,
+        cache: ContainerCache,
         address_manager: AddressManager,
         containers: AttachmentManager,
         datapath: Datapath,
@@ -110,10 +112,11 @@ class DockerDriver:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self.on_gwbridge_needed = AsyncHook[[]]()
         """Called before Docker connects a container to `docker_gwbridge`, unless Docker's API is unresponsive."""
-        self.on_identified = AsyncHook[[str]]()
-        """Called with the id of a running container that had a provisional id when it started."""
+        self.on_identified = AsyncHook[[DockerContainer]]()
+        """Called with a running container that had a provisional id when it started."""
         self._local_peer = local_peer
         self._daemon = daemon
+        self._cache = cache
         self._address_manager = address_manager
         self._attachment_manager = containers
         self._dns_controller = names
@@ -131,6 +134,7 @@ class DockerDriver:
         )
         self._identifier = ContainerIdentifier(
             daemon=daemon,
+            cache=cache,
             containers=containers,
             sandboxes=self._sandboxes,
             policy_labels=policy_labels,
@@ -143,6 +147,9 @@ class DockerDriver:
             resync_s=UNUSED_S / 2,
             impact="Docker's networks and static IPs are not in sync with weave",
         )
+        cache.on_changed.subscribe(self._identifier.reconciler.trigger)
+        cache.on_started.subscribe(self._resync_if_attached)
+        cache.on_renamed.subscribe(self._resync_if_attached)
 
     @property
     def handlers_by_plugin_method(self) -> Mapping[str, Handler]:
@@ -179,21 +186,15 @@ class DockerDriver:
             task_status.started()
             await self._reconciler.run()
 
-    def identify_containers(self) -> None:
-        """Retry the identification of containers, because Docker has connected or has sent an event."""
-        self._identifier.reconciler.trigger()
-
-    def _resume_start(self, sandbox: Sandbox, endpoint: ListedEndpoint) -> None:
+    def _resume_start(self, sandbox: Sandbox, container: DockerContainer, endpoint: ListedEndpoint) -> None:
         self._run_in_background(self._sandboxes.resume_start, sandbox, endpoint.endpoint_id, endpoint.network_id)
         for subscriber in self.on_identified:
-            self._run_in_background(subscriber, sandbox.container_id)
+            self._run_in_background(subscriber, container)
         self._schedule_resync()
 
-    async def handle_event(self, event: ContainerEvent) -> None:
+    async def _resync_if_attached(self, container: DockerContainer) -> None:
         """Resync after an attached container has started or was renamed, so that its IPs are reserved for its name."""
-        if event.action in ("start", "rename") and any(
-            attachment.container == event.container for attachment in self._attachment_manager.attachments()
-        ):
+        if any(row.container == container.container_id for row in self._attachment_manager.attachments()):
             self._schedule_resync()
 
     async def _reconcile(self) -> None:
@@ -216,9 +217,9 @@ class DockerDriver:
             frozenset() if is_creating else self._ipam_driver.auxiliary_addresses
         )  # Docker may not list a new network yet
         networks = await self._daemon.list_networks()
-        containers = await self._daemon.list_containers()
-        if networks is None or containers is None:
+        if networks is None:
             return
+        containers = await self._cache.read()
         names = {network.name for network in networks}
         await self._policy_label_record.replace(
             container.labels for container in containers if container.network_names & names
@@ -239,9 +240,9 @@ class DockerDriver:
         await self._reserve_ips_of_running_containers(containers)
         await self._add_missing_labels(containers)
 
-    async def _add_missing_labels(self, containers: Sequence[DockerContainerInfo]) -> None:
+    async def _add_missing_labels(self, containers: Sequence[DockerContainer]) -> None:
         """Give running containers the labels that an earlier release omitted, or that Docker has reported late."""
-        labels_by_id = {container.container_id: container.labels for container in containers}
+        labels_by_id = {container.container_id: container.labels_with_volume for container in containers}
         for attachment in self._attachment_manager.attachments():
             if attachment.container in labels_by_id and (attachment.network or "").startswith(DOCKER_PREFIX):
                 listed, present = labels_by_id[attachment.container], attachment.all_labels
@@ -253,7 +254,7 @@ class DockerDriver:
                 if labels != attachment.all_labels and len(public_labels(labels)) <= MAX_LABELS:
                     await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
 
-    async def _reserve_ips_of_running_containers(self, containers: Sequence[DockerContainerInfo]) -> None:
+    async def _reserve_ips_of_running_containers(self, containers: Sequence[DockerContainer]) -> None:
         """Reserve the IPs that the background job of `Join` has not stored, because it failed or the router stopped."""
         attachments = {attachment.network: attachment for attachment in self._attachment_manager.attachments()}
         for container in containers:
@@ -362,6 +363,9 @@ class DockerDriver:
         path = _read_string(request, "SandboxKey")
         joining = await self._daemon.find_joining_container(_read_string(request, "NetworkID"), endpoint)
         created = self._endpoints.get(endpoint) or self._rebuild_endpoint_from_docker(joining)
+        ips = [address.ip for address in created.addresses]
+        if joining is not None:
+            self._ipam_driver.verify_guess(joining.name, ips)
         sandbox = self._sandboxes.find_or_register(path, joining)
         present = [
             attachment
@@ -391,7 +395,6 @@ class DockerDriver:
             await self._hairpin_rule.ensure()
         settings = self._connectivity.find_settings(_read_string(request, "NetworkID"), joining)
         async with self._connectivity.join(endpoint, settings, created.mac, options.get(PORTS)):
-            ips = [address.ip for address in created.addresses]
             with self._network_controller.previous_addresses.reserve_while_joining(ips):
                 self._ipam_driver.release_provisional_addresses(ips)
                 attachment = await self._sandboxes.join(sandbox, endpoint, spec, temporary_ifname)
@@ -401,6 +404,8 @@ class DockerDriver:
         self._run_in_background(
             self._sandboxes.complete_start, sandbox, endpoint, temporary_ifname, _read_string(request, "NetworkID")
         )
+        if joining is not None:  # a container that crashes at once never completes its start
+            self._run_in_background(self._ipam_driver.reserve_missing_ips, joining.name, ips)
         self._schedule_resync()
         if is_provisional(attachment):
             self._identifier.reconciler.trigger_at(trio.current_time() + STARTING_INTERVAL_S)

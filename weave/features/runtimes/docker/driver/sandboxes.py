@@ -26,7 +26,8 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
+from weave.features.runtimes.docker.container import DockerContainer
+from weave.features.runtimes.docker.daemon import DockerDaemon
 from weave.features.runtimes.docker.driver import interface_names
 from weave.features.runtimes.docker.driver.ipam import DockerIpamDriver
 from weave.features.runtimes.docker.engine import START_DEADLINE_S, JoiningContainer
@@ -184,7 +185,7 @@ class SandboxTracker:
         if spec := await self._wait_for_process(sandbox, endpoint):
             await self._finish_start(sandbox, endpoint, spec, network_id)
 
-    async def identify(self, endpoint: str, container: DockerContainerInfo, labels: Labels) -> Sandbox | None:
+    async def identify(self, endpoint: str, container: DockerContainer, labels: Labels) -> Sandbox | None:
         """Replace an attachment's provisional container id; return its sandbox, or None if the endpoint has left."""
         attachments = self._attachment_manager.attachments()
         attachment = next((row for row in attachments if row.network == DOCKER_PREFIX + endpoint), None)

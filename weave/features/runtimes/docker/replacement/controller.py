@@ -26,6 +26,7 @@ from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
 from weave.features.runtimes.docker.replacement.state import MAX_GRACE_S, REPLACEMENT, Inspection, Replacement
 from weave.features.runtimes.docker.replacement.switch import Environment, Switch
 from weave.features.traffic.services.controller import ServiceController
+from weave.model.runtime_containers import Unready
 
 MAX_REPLACEMENTS = 256
 RESULT_S = 60.0
@@ -141,9 +142,11 @@ def build_replacements(core: RouterCore, engine: DockerApiClient, services: Serv
         report_rows=core.component_registry.report_rows,
         expedite_health_checks=services.backends.expedite_health_checks,
     )
-    return ReplacementController(
-        environment, core.settings.socket, core.runtime_inventory.set_standby_containers
-    ).component
+
+    def set_standby(containers: frozenset[str]) -> None:
+        core.runtime_inventory.set_unready_containers("replacements", dict.fromkeys(containers, Unready.STANDBY))
+
+    return ReplacementController(environment, core.settings.socket, set_standby).component
 
 
 _api = OperationTable[ReplacementController]("containers", timeout_s=WAIT_DEADLINE_S)

@@ -3,19 +3,19 @@
 Docker is queried only on a host that had Weave Net.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from store import Store
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import THIS_HOST, ContainerRef, Finding
-from weave.errors import EnvironmentFailure
-from weave.features.runtimes.docker.daemon import DockerContainerInfo, DockerDaemon
-from weave.features.runtimes.docker.engine import NoSuchObject, translate_parse_errors
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import DockerContainer, Inspection
+from weave.features.runtimes.docker.daemon import DockerDaemon
+from weave.features.runtimes.docker.engine import NoSuchObject
 from weave.features.runtimes.docker.weave_net.record import TakeoverRecord, read_record, write_record
 from weave.hooks import AsyncHook
 from weave.model.addresses import IPInterface
@@ -36,6 +36,7 @@ class WeaveNetContainers:
         self,
         store: Store,
         daemon: DockerDaemon,
+        cache: ContainerCache,
         attachments: Callable[[], Iterable[ContainerAttachment]],
         read_docker_bridge_ips: Callable[[], Sequence[IPInterface]],
     ) -> None:
@@ -48,6 +49,7 @@ class WeaveNetContainers:
         )
         self._store = store
         self._daemon = daemon
+        self._cache = cache
         self._attachments = attachments
         self._read_docker_bridge_ips = read_docker_bridge_ips
         self._record = TakeoverRecord()
@@ -64,7 +66,7 @@ class WeaveNetContainers:
         if not (record.disconnected or record.dns_clients) or not self._daemon.is_serving_api():
             return []
         findings = []
-        running = [container for container in await self._list_containers() if container.is_running]
+        running = [container for container in await self._cache.read() if container.is_running]
         for container in running:
             if container.container_id in record.disconnected:
                 findings.append(_disconnected_finding(container))
@@ -72,17 +74,11 @@ class WeaveNetContainers:
                 findings.append(codes.WEAVE_NET_DNS_UNREACHABLE.finding(THIS_HOST, container=container.name))
         return findings
 
-    async def _list_containers(self) -> Sequence[DockerContainerInfo]:
-        containers = await self._daemon.list_containers()
-        if containers is None:
-            raise EnvironmentFailure("Docker does not respond")
-        return containers
-
     async def _reconcile(self) -> None:
         record = self._record
         if not (record.deleted_devices or record.disconnected) or not self._daemon.is_serving_api():
             return
-        containers = await self._list_containers()
+        containers = await self._cache.read()
         if record.deleted_devices:
             record = await self._identify_containers(record, containers)
         existing = {container.container_id for container in containers}
@@ -93,19 +89,19 @@ class WeaveNetContainers:
             await self.restore_state()
 
     async def _identify_containers(
-        self, record: TakeoverRecord, containers: Sequence[DockerContainerInfo]
+        self, record: TakeoverRecord, containers: Sequence[DockerContainer]
     ) -> TakeoverRecord:
         """Return the record with the owners of the deleted veths, and the clients of Weave Net's name server."""
         bridge_ips = self._read_docker_bridge_ips()
         disconnected, dns_clients = set(record.disconnected), set(record.dns_clients)
         dns_address = record.dns_address
         for container in containers:
-            with suppress(NoSuchObject), translate_parse_errors(f"container {container.name}"):
-                description = await self._daemon.engine.inspect("containers", container.container_id, "json")
-                veths = container_veth_names(int(description["State"]["Pid"]), container.endpoint_ids)
+            with suppress(NoSuchObject):
+                inspection = await self._cache.inspect(container.container_id)
+                veths = container_veth_names(inspection.pid, container.endpoint_ids)
                 if not record.deleted_devices.isdisjoint(veths):
                     disconnected.add(container.container_id)
-                if bridge_ips and _may_use_name_server(description, str(bridge_ips[0].ip)):
+                if bridge_ips and _may_use_name_server(inspection, str(bridge_ips[0].ip)):
                     dns_clients.add(container.container_id)
                     dns_address = bridge_ips[0]
         return TakeoverRecord(
@@ -113,7 +109,7 @@ class WeaveNetContainers:
         )
 
 
-def _disconnected_finding(container: DockerContainerInfo) -> Finding:
+def _disconnected_finding(container: DockerContainer) -> Finding:
     lost = codes.RUNTIME_INTERFACE_LOST.finding(
         THIS_HOST, name=container.name, interface="ethwe", addresses="an IP from Weave Net"
     )
@@ -124,16 +120,16 @@ def _disconnected_finding(container: DockerContainerInfo) -> Finding:
     )
 
 
-def _is_outside_docker0(container: DockerContainerInfo) -> bool:
+def _is_outside_docker0(container: DockerContainer) -> bool:
     return bool(container.network_names) and container.network_names.isdisjoint(DOCKER0_NETWORKS)
 
 
-def _may_use_name_server(description: Mapping[str, Any], server: str) -> bool:
+def _may_use_name_server(inspection: Inspection, server: str) -> bool:
     """Return whether a container's `--dns` has a server, or else the resolv.conf with Docker's defaults may have it."""
-    if servers := description["HostConfig"].get("Dns"):
-        return server in servers
+    if inspection.dns_servers:
+        return server in inspection.dns_servers
     try:
-        text = read_file(Path(description["ResolvConfPath"]), MAX_RESOLV_CONF_BYTES)
+        text = read_file(Path(inspection.resolv_conf_path), MAX_RESOLV_CONF_BYTES)
     except PermissionError:  # `DockerFailures` reports the directory
         return True
     except OSError:  # the container has never run, or the router cannot see Docker's files

@@ -12,9 +12,9 @@ def build_weave_net_component(core: RouterCore, docker: DockerIntegration) -> Co
     """Build the check of Weave Net's containers, and their name server."""
     settings = core.settings
     containers = WeaveNetContainers(
-        core.state_store, docker.daemon, core.containers.attachments, read_docker_bridge_ips
+        core.state_store, docker.daemon, docker.cache, core.containers.attachments, read_docker_bridge_ips
     )
-    docker.event_watcher.on_changed.subscribe(containers.reconciler.trigger)
+    docker.cache.on_changed.subscribe(containers.reconciler.trigger)
     core.runtime_inventory.failure_sources.subscribe(containers.list_findings)
     name_server = []
     if not (settings.no_dns or settings.no_weave_net_dns):

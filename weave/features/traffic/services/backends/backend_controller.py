@@ -7,6 +7,7 @@ import trio
 
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.replicated import GossipTable
 from weave.features.traffic.services.backends.drains import BackendDrainTable
 from weave.features.traffic.services.backends.local_backends import LocalBackendTracker
@@ -31,6 +32,7 @@ class BackendController:
         gossip: GossipTable[str, tuple[Backend, ...]],
         drains: BackendDrainTable,
         name_registrar: NameRegistrar,
+        runtime_inventory: RuntimeInventory,
         attachments: Callable[[], Sequence[ContainerAttachment]],
         container_addresses: Callable[[], Collection[IPAddress]],
         find_secondary_ips: Callable[[Iterable[Collection[IPInterface]]], Collection[IPAddress]],
@@ -47,6 +49,7 @@ class BackendController:
         self._checks = Reconciler("health-checks", self._run_health_checks, impact="backend health is not published")
         self._state = state
         self._name_registrar = name_registrar
+        self._runtime_inventory = runtime_inventory
         self._attachments = attachments
         self._container_addresses = container_addresses
         self._find_secondary_ips = find_secondary_ips
@@ -58,6 +61,7 @@ class BackendController:
         self._is_first_health_round_done = False
         """Whether the first round of health checks is over. No backend is published before."""
         state.on_definitions_changed.subscribe(self._reselect)
+        runtime_inventory.on_readiness_changed.subscribe(self.reselect_all)
         drains.on_changed.subscribe(self.reselect_all)
         name_registrar.on_local_names_changed.subscribe(self.reselect_all)
 
@@ -141,7 +145,8 @@ class BackendController:
         self._publish_backends()
 
     def _publish_backends(self) -> None:
-        for name, backends in self.tracker.take_changed_backends(self.drains.is_drained).items():
+        unready = self._runtime_inventory.unready_containers
+        for name, backends in self.tracker.take_changed_backends(self.drains.is_drained, unready).items():
             if backends != self._published_backends.get(name, ()):
                 self.gossip.publish(name, backends or None)
                 self._published_backends[name] = backends

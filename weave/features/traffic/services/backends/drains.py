@@ -82,21 +82,15 @@ class BackendDrainTable:
         self.replicated_drains = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: self.on_changed())
         self.is_host_drained = False
         """Whether all backends on this host are drained, by `weave drain`."""
-        self._standby = frozenset[str]()
 
     def set_host_drained(self, is_drained: bool) -> None:
         """Drain or undrain all backends on this host."""
         self.is_host_drained = is_drained
         self.on_changed()
 
-    def set_standby(self, containers: frozenset[str]) -> None:
-        """Drain the local containers that are on standby, in all services."""
-        self._standby = containers
-        self.on_changed()
-
     def is_drained(self, service: str, container: str) -> bool:
         """Return whether a local container is drained as a backend of a service."""
-        return self.is_host_drained or container in self._standby or bool(self._drains.get((service, container)))
+        return self.is_host_drained or bool(self._drains.get((service, container)))
 
     async def set_drained(self, service: str, selector: str, *, is_drained: bool) -> None:
         """Drain or undrain a backend. Wait until the change is stored and the backend's host has applied it."""

@@ -23,6 +23,7 @@ from weave.features.traffic.services.replies.controller import ReplyRouteState
 from weave.features.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S, find_output_device, routes_through_weave
 from weave.logs import RateLimit, fields
 from weave.model.addresses import IPAddress, IPNetwork
+from weave.model.runtime_containers import Unready
 from weave.netlink.messages import get_reply_route
 from weave.system.resources import OutOfResources, max_concurrent_operations
 
@@ -178,7 +179,9 @@ class LocalBackendTracker:
             if held_back is not None:
                 log.warning("health check postponed", extra=fields(backend=address, reason=exc, held_back=held_back))
 
-    def take_changed_backends(self, is_drained: Callable[[str, str], bool]) -> dict[str, tuple[Backend, ...]]:
+    def take_changed_backends(
+        self, is_drained: Callable[[str, str], bool], unready: Mapping[str, Unready]
+    ) -> dict[str, tuple[Backend, ...]]:
         """Return the local backends of each service that has changed since the last call.
 
         Backends that have not had a health check yet are omitted. `is_drained` takes a service name and a container ID.
@@ -186,7 +189,10 @@ class LocalBackendTracker:
         """
         changed = sorted(self._changed_services)
         self._changed_services = set()
-        return {name: tuple(_list_backends(self._backends_by_service.get(name, {}), is_drained)) for name in changed}
+        return {
+            name: tuple(_list_backends(self._backends_by_service.get(name, {}), is_drained, unready))
+            for name in changed
+        }
 
 
 def _group_by_health_check(service: Service, ips: list[IPAddress]) -> list[list[IPAddress]]:
@@ -195,7 +201,7 @@ def _group_by_health_check(service: Service, ips: list[IPAddress]) -> list[list[
 
 
 def _list_backends(
-    members: Mapping[IPAddress, _LocalBackend], is_drained: Callable[[str, str], bool]
+    members: Mapping[IPAddress, _LocalBackend], is_drained: Callable[[str, str], bool], unready: Mapping[str, Unready]
 ) -> Iterator[Backend]:
     container_numbers: dict[str, int] = {}
     for address, member in members.items():
@@ -203,9 +209,14 @@ def _list_backends(
         if not health.has_been_checked:
             continue
         container = member.attachment.container
-        is_draining = health.state == BackendState.UP and is_drained(member.service.spec.name, container)
+        is_withdrawn = unready.get(container) is Unready.STANDBY or is_drained(member.service.spec.name, container)
+        is_draining = health.state == BackendState.UP and is_withdrawn
         backend = Backend(
-            address, BackendState.DRAINING if is_draining else health.state, health.down_reason, member.needs_masquerade
+            address,
+            BackendState.DRAINING if is_draining else health.state,
+            health.down_reason,
+            member.needs_masquerade,
+            is_paused=unready.get(container) is Unready.PAUSED,
         )
         if sum(service_ip.version == address.version for service_ip in member.service.addresses) > 1:
             backend = replace(

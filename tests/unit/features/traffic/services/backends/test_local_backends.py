@@ -30,7 +30,7 @@ async def test_a_changed_default_route_is_detected_within_seconds(
     while backends.next_check_at < 8:
         await trio.sleep_until(backends.next_check_at)
         await backends.run_due_health_checks(None, lambda: None)
-    assert backends.take_changed_backends(lambda *_: False)["shop"][0].needs_masquerade
+    assert backends.take_changed_backends(lambda *_: False, {})["shop"][0].needs_masquerade
 
 
 @pytest.mark.parametrize(
@@ -53,4 +53,4 @@ async def test_a_docker_backend_needs_snat_only_if_it_cannot_use_reply_routes(
     backends.select_backends(["shop"], {"shop": shop}, [web], lambda _: ["web"])
     replies.set_backends(select_backends(backends.list_backends()))
     await backends.run_due_health_checks(None, lambda: None)
-    assert backends.take_changed_backends(lambda *_: False)["shop"][0].needs_masquerade == needs_snat
+    assert backends.take_changed_backends(lambda *_: False, {})["shop"][0].needs_masquerade == needs_snat
