@@ -1,10 +1,11 @@
 """The interfaces that the bench measures, each with its goal.
 
 Commands that change the machine or wait for an operator are left out: `install`, `provision`, `stop`, `drain`,
-`policy apply` and the like. `bench deploy` measures `weave compose`.
+`policy apply` and the like. `bench deploy` measures real deployments.
 """
 
 import json
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -13,6 +14,7 @@ from itertools import count
 from bench.containers import compose
 from bench.containers.attach import Host, Plugin, compiled
 from bench.containers.docker_clusters import CLIENT_HOST, NETWORK
+from bench.interfaces.dry_run import time_dry_run
 from bench.interfaces.network import Network, Sample
 from bench.testbed.processes import combined_pss_mib
 from tests.lab.browser import browser
@@ -41,6 +43,8 @@ class Interface:
     """Whether the interface is also measured in a broken network."""
     in_minimal_network: bool = False
     in_larger_networks: bool = True
+    max_baseline_size: float = math.inf
+    """The baseline would need minutes in a larger network."""
     is_published: bool = False
 
 
@@ -148,6 +152,7 @@ INTERFACES = (
     _command_pair("`weave attach` and `detach`", "attach --name=spare {spare}", "detach {spare}"),
     _command_pair("`weave dns add` and `rm`", "dns add 192.0.2.9 -h extra", "dns rm 192.0.2.9 -h extra"),
     _command_pair("`weave service add` and `rm`", "service add extra 80 --of=label:app=db", "service rm extra"),
+    Interface("`weave compose up --dry-run`", time_dry_run, max_baseline_size=40, is_published=True),
     Interface("`GET /metrics`", _time_metrics, reads_health=True, is_published=True),
     Interface("first view of the web UI", _time_first_view, reads_health=True, is_published=True),
     Interface("CNI ADD and DEL", _time_cni, is_published=True),

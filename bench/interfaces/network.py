@@ -29,6 +29,7 @@ from weave.net.host.namespace import run_in_netns
 
 HOSTS = (CLIENT_HOST, SERVER_HOST)
 DEADLINE_S = 120.0
+COMMAND_TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 1.0
 ACCEPT_POLL_S = 0.2
 MILLI = 1000
@@ -56,10 +57,17 @@ class Network:
         """A container that is not attached."""
         self.policy_file = self.host.docker.place / "policy.json"
         """The policy of `db`, with a further port."""
+        self.programs = self.host.docker.place / "programs"
+        """The first directory on the PATH of `weave`."""
         self._program = python.with_name("weave")
         self._workloads: list[Workload] = []
         self._ips: dict[tuple[str, int], str] = {}
         self._daemon_pids: list[int] = []
+
+    @property
+    def size(self) -> int:
+        """Return the number of the workloads' containers."""
+        return len(self._workloads) * len(HOSTS)
 
     def start(self) -> None:
         """Start the routers, and a Docker container with a policy label."""
@@ -67,6 +75,7 @@ class Network:
         self.cluster.create_network()
         self.host.run_server("labelled", f"weave.allow={IP_RANGE}")
         kernel.add_namespace(self.spare_netns)
+        self.programs.mkdir()
         policy = build_policy(Workload(SERVER, SERVER_PORT, CLIENT))
         policy["spec"]["ingress"][0]["ports"].append({"port": SERVER_PORT + 1})
         self.policy_file.write_text(json.dumps(policy))
@@ -99,10 +108,14 @@ class Network:
     def weave(self, *args: str, status: int = 0) -> str:
         """Run `weave`, and return its output; raise `CannotMeasure` if it has another exit status."""
         environment = self.cluster.host_environment(CLIENT_HOST)
-        run = partial(subprocess.run, env=environment, capture_output=True, text=True, timeout=DEADLINE_S)
-        process = _call_in_netns(self.host.netns, partial(run, [self._program, *args]))
+        environment["PATH"] = f"{self.programs}:{self._program.parent}:{environment['PATH']}"
+        run = partial(subprocess.run, env=environment, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)
+        try:
+            process = _call_in_netns(self.host.netns, partial(run, [self._program, *args], stdin=subprocess.DEVNULL))
+        except subprocess.TimeoutExpired as exc:
+            raise CannotMeasure(f"`weave {' '.join(args)}` has not exited after {COMMAND_TIMEOUT_S:g} s") from exc
         if process.returncode != status:
-            output = (process.stderr or process.stdout).strip()[:600]
+            output = (process.stderr or process.stdout).strip()[-600:]
             raise CannotMeasure(f"`weave {' '.join(args)}` has the exit status {process.returncode}: {output}")
         return process.stdout
 
