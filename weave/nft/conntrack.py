@@ -55,6 +55,8 @@ def read_entries(
     and an entry is decoded only if one of its tuples has one of the `addresses`. Do not collect all entries: with
     100,000 of them, a garbage collection pauses the event loop noticeably.
     """
+    if not read_entry_count(netlink.query(get_entry_count(), "count conntrack entries")):
+        return  # a dump walks the hash table of all namespaces, which takes 10 ms
     packed = None if addresses is None else {address.packed for address in addresses}
     for bodies, _ in netlink.dump_in_chunks(dump_entries(has_dnat=has_dnat), "list conntrack entries"):
         selected = (body for body in bodies if packed is None or not packed.isdisjoint(read_packed_tuple_ips(body)))
@@ -70,8 +72,6 @@ def delete_entries(netlink: Netlink, entries: Iterable[NatEntry]) -> None:
 
 def delete_stale(netlink: Netlink, test: StaleEntryFilter) -> None:
     """Delete the stale conntrack entries of the socket's network namespace."""
-    if not read_entry_count(netlink.query(get_entry_count(), "count conntrack entries")):
-        return  # a dump walks the hash table of all namespaces, which takes 10 ms for each new container
     entries = read_entries(netlink, addresses=test.involved_addresses, has_dnat=test.has_dnat)
     delete_entries(netlink, filter(test.is_stale, entries))
 
