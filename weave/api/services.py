@@ -11,6 +11,7 @@ import re
 import shlex
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from itertools import combinations
 from typing import Literal, NotRequired, TypedDict
 
@@ -33,6 +34,8 @@ ANY = "any"
 """Requests a free external IP from the router's --external-range."""
 MAX_MEMBERS_CHARACTERS = 600
 MAX_PATH_CHARACTERS = 200
+_CACHED_SELECTORS = 4096
+"""After each attach, the router matches the selector of every service against every local container."""
 CHECK_INTERVAL_S = 2
 MAX_CHECK_INTERVAL_S = 300
 CHECK_TIMEOUT_S = 1
@@ -281,7 +284,8 @@ def check_service_name(name: str) -> str:
     return name
 
 
-def parse_selector_labels(selector: str) -> dict[str, str] | None:
+@lru_cache(maxsize=_CACHED_SELECTORS)
+def parse_selector_labels(selector: str) -> Labels | None:
     """Return the labels of a backend selector; None if the selector is a container name."""
     if len(selector) <= MAX_MEMBERS_CHARACTERS:
         if selector.startswith(_MEMBER_LABEL):
