@@ -386,7 +386,7 @@ def test_the_short_help_has_the_commands_of_the_first_week_and_fits_a_screen(run
     assert len(lines) <= 24
 
 
-@pytest.mark.parametrize("name", ["status"])
+@pytest.mark.parametrize("name", ["status", "check"])
 def test_a_machine_without_a_router_points_to_a_host(name: str, run: Run, tmp_path: Path) -> None:
     result = run("--socket", str(tmp_path / "missing.sock"), name)
     assert result.exit_code == 1

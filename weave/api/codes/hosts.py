@@ -169,7 +169,8 @@ ROUTER_NOT_RUNNING = Failure(
     "router-not-running",
     "router",
     "the router is not running: nothing listens at {socket}",
-    remedy="select another socket with `weave --socket`, or start the router",
+    remedy="select another socket with `weave --socket`, ask another host with `ssh -t HOST sudo weave check`, "
+    "or start the router",
     fix_command="{command}",
 )
 ROUTER_EXITED = Failure(

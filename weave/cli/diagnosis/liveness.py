@@ -14,7 +14,7 @@ from weave.diagnosis.findings.host import host_findings
 from weave.diagnosis.findings.offline import CpuUsage, router_down_finding, unresponsive_router_finding
 from weave.diagnosis.gather.log import find_exit_reason
 from weave.diagnosis.gather.offline import read_host_state
-from weave.diagnosis.gather.process import read_cpu_times, read_process_facts
+from weave.diagnosis.gather.process import read_cpu_times, read_process_facts, read_process_state
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
 from weave.errors import LocalError, WeaveError
@@ -68,13 +68,14 @@ def state_directory() -> Path:
 def require_router_not_suspended(router: Client) -> None:
     """Raise `LocalError` if the router's process is suspended (SIGSTOP), so that the caller avoids a timeout."""
     try:
-        found = read_process_facts(router.server_pid())
-    except Unreachable:
+        pid = router.server_pid()
+        state = read_process_state(pid)
+    except Unreachable, OSError:
         return  # the error of the request itself is clearer
-    if found.state in ("T", "t"):
+    if state in ("T", "t"):
         raise LocalError(
-            f"the router does not respond: its process {found.pid} is stopped (state T), for example by "
-            f"SIGSTOP; `kill -CONT {found.pid}` resumes it"
+            f"the router does not respond: its process {pid} is stopped (state T), for example by "
+            f"SIGSTOP; `kill -CONT {pid}` resumes it"
         )
 
 

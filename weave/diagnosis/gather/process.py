@@ -17,12 +17,12 @@ POLLS, INTERVAL_S = 10, 0.05
 def read_process_facts(pid: int) -> ProcessFacts:
     """Return a process's state. Report uninterruptible sleep (state D) only if several polls observe it."""
     try:
-        state = _read_process_state(pid)
+        state = read_process_state(pid)
         for _ in range(POLLS):
             if state != "D":
                 break
             time.sleep(INTERVAL_S)
-            state = _read_process_state(pid)
+            state = read_process_state(pid)
         limits = Path(f"/proc/{pid}/limits").read_text().splitlines()
         limit = next(line.split()[3] for line in limits if line.startswith("Max open files"))
         return ProcessFacts(pid, state, len(os.listdir(f"/proc/{pid}/fd")), int(limit) if limit.isdecimal() else 0)
@@ -30,8 +30,10 @@ def read_process_facts(pid: int) -> ProcessFacts:
         return ProcessFacts(pid, "")
 
 
-def _read_process_state(pid: int) -> str:
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+def read_process_state(pid: int) -> str:
+    """Return the state letter of a process, such as `T`; raise `OSError` if the process has exited."""
+    with open(f"/proc/{pid}/stat", encoding="utf-8") as file:  # `weave status` would import pathlib only for this
+        return file.read().rpartition(")")[2].split()[0]
 
 
 def read_cpu_times(pid: int) -> tuple[float, float]:
