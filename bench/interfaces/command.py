@@ -130,6 +130,7 @@ class Sampler:
     def _measure_case(self, case: Case) -> None:
         title = f"{case.interface.name}, {case.network}"
         print(title, file=sys.stderr, flush=True)
+        in_parallel(Network.wait_until_quiet, self._networks.values())
         sides = list(self._networks) if case.size <= case.interface.max_baseline_size else [CURRENT]
         deadline = time.monotonic() + self._budget_s
         for _ in range(self._rounds):

@@ -1,7 +1,7 @@
 """Time `weave compose up --dry-run` for a project that grows with the network.
 
-Each service has a writable mount and a copied file. The operator's machine is the host itself: its `ssh` runs the remote
-command in place, so the time includes the host's work, but no login.
+Each service has a writable mount and a copied file. The operator's machine is the host itself: its `ssh` runs the
+remote command in place, so the time includes the host's work, but no login.
 """
 
 import json

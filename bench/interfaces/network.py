@@ -32,6 +32,9 @@ DEADLINE_S = 120.0
 COMMAND_TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 1.0
 ACCEPT_POLL_S = 0.2
+QUIET_S = 0.1
+QUIET_CPU_SHARE = 0.1
+QUIET_DEADLINE_S = 10.0
 MILLI = 1000
 
 
@@ -129,6 +132,14 @@ class Network:
             command_cpu_ms=(_read_commands_cpu_s() - command_cpu_s) * MILLI,
             daemons_cpu_ms=(self._read_daemons_cpu_s() - daemons_cpu_s) * MILLI,
         )
+
+    def wait_until_quiet(self) -> None:
+        """Let the daemons finish the work of earlier actions. Daemons that stay busy are measured as they are."""
+        deadline = time.monotonic() + QUIET_DEADLINE_S
+        while time.monotonic() < deadline:
+            sample = self.time(partial(time.sleep, QUIET_S))
+            if sample.daemons_cpu_ms < QUIET_CPU_SHARE * sample.value:
+                return
 
     def _read_daemons_cpu_s(self) -> float:
         return sum(precise_cpu_seconds(pid) + children_cpu_seconds(pid) for pid in self._daemon_pids)
