@@ -23,7 +23,7 @@ from bench.testbed.iperf import Path as TcpPath
 from bench.testbed.iperf import servers
 from bench.testbed.processes import cpu_seconds, usage
 from weave.api.client import Client
-from weave.features.flows.ruleset import build_flow_counter_table
+from weave.features.flows.ruleset import SHARED_FLOWS_PER_S, build_flow_counter_table
 from weave.lab import kernel
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary_lab
@@ -140,7 +140,7 @@ def measure(args: argparse.Namespace) -> Result:
         side.lab.start("h1")
         measured, conntrack = _processor(side, args.seconds)
         before = usage(side.router).own_mib
-        side.connect(PAIRS, first=FIRST_PORT)
+        side.connect(PAIRS, first=FIRST_PORT, rate=SHARED_FLOWS_PER_S)
         Client(side.lab.socket("h1")).request_json("GET", "flows")
         grown = usage(side.router).own_mib - before
         shown = [_denial(side, place) for _ in range(3)]

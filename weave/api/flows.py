@@ -10,6 +10,7 @@ from typing import Literal, NotRequired, TypedDict
 from weave.errors import LocalError
 from weave.model.addresses import IPNetwork, ip_address, parse_network
 from weave.model.labels import workload_name_of
+from weave.model.quota import order_by_quota
 
 DEFAULT_SINCE_S = 300
 COUNTED_S = 3600
@@ -26,6 +27,8 @@ UNKNOWN_CLIENT = "unknown-client"
 """The name of a client whose address a proxy has replaced. Its address in a flow is 0.0.0.0 or ::."""
 INVALID_PACKET = "weave:invalid-packet"
 """Stands for the policy in the denial of an invalid packet. No manifest can have this name."""
+INBOUND_PREFIX = "to "
+"""Marks the quota that the external clients of one workload share."""
 _PORT = re.compile(r"(tcp/|udp/)?[1-9][0-9]{0,4}|[1-9][0-9]{0,4}/(tcp|udp)", re.ASCII)
 PairKey = tuple[str, str, str, int, bool]
 """The key of a flow: client, server, protocol, port, and an IPv6 flag."""
@@ -68,6 +71,8 @@ class FlowReport(TypedDict):
     DNSNames: NotRequired[list[str]]
     """The sorted names that the client has resolved to a server outside weave. The first is also the server's `Name`.
     The client has chosen these names, so they prove nothing."""
+    Incomplete: NotRequired[bool]
+    """Present and true if a quota has removed other flows of the client's workload in the requested time."""
     ProbeID: NotRequired[int]
     """Only between routers: the id of a denied packet that claims to be a probe."""
 
@@ -201,7 +206,7 @@ def merge_flows(
     The client's host reports a UDP flow as allowed even if the server's host denies it. If a UDP flow is reported as
     both allowed and denied, the allowed flow is kept only if it continued after its last denial.
     """
-    newest_first = sorted(flows, key=lambda flow: flow["SecondsAgo"])
+    newest_first = sorted(flows, key=_age_of)
     last_denial_ages = {
         _connection_key(flow): flow["SecondsAgo"]
         for flow in reversed(newest_first)
@@ -214,11 +219,38 @@ def merge_flows(
         or flow["SecondsAgo"] + COUNTER_DELAY_S < last_denial_ages.get(_connection_key(flow), inf)
     ]
     return {
-        "Flows": latest[:MAX_FLOWS],
+        "Flows": limit_flows(latest, MAX_FLOWS),
         "Missing": dict(sorted(missing.items())),
         "Requests": sorted(requests, key=lambda row: (row["Policy"], row["Host"])),
         "LeftOut": left_out + max(0, len(latest) - MAX_FLOWS),
     }
+
+
+def limit_flows(flows: Sequence[FlowReport], limit: int) -> list[FlowReport]:
+    """Return at most `limit` flows, the latest first. The busiest clients lose their oldest flows."""
+    if len(flows) > limit:
+        ordered = order_by_quota(sorted(flows, key=_age_of), quota_owner_of_flow)
+        flows = mark_incomplete(ordered[:limit], set(map(quota_owner_of_flow, ordered[limit:])))
+    return sorted(flows, key=_age_of)
+
+
+def _age_of(flow: FlowReport) -> float:
+    return flow["SecondsAgo"]
+
+
+def mark_incomplete(flows: Iterable[FlowReport], owners: Collection[str]) -> list[FlowReport]:
+    """Set `Incomplete` in the flows of these quota owners."""
+    return [{**flow, "Incomplete": True} if owners and quota_owner_of_flow(flow) in owners else flow for flow in flows]
+
+
+def quota_owner(client: FlowEndpointReport, server: FlowEndpointReport) -> str:
+    """Return whose quota a flow uses. External clients have none of their own, because their number is unlimited."""
+    return workload_or_address(client) if client["ContainerID"] else INBOUND_PREFIX + workload_or_address(server)
+
+
+def quota_owner_of_flow(flow: FlowReport) -> str:
+    """Return the `quota_owner` of a reported flow."""
+    return quota_owner(flow["From"], flow["To"])
 
 
 def collect_workloads(endpoints: Iterable[FlowEndpointReport]) -> dict[str, str]:

@@ -1,16 +1,18 @@
 """Track the connections that policies recently denied. No I/O."""
 
 from collections import Counter, OrderedDict
-from collections.abc import Sequence
+from collections.abc import Reversible, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, NotRequired, TypedDict
 
 from weave.model.addresses import IPAddress
+from weave.model.quota import order_by_quota
 from weave.npc.policy.model import Direction
 
 KEPT_S = 3600.0
 MAX_DENIALS = 2000
-"""Only the latest denials are kept, because untrusted clients choose the addresses and ports."""
+"""Untrusted clients choose the addresses and ports. So the busiest clients keep only their latest denials."""
+EVICTION_BATCH = 200
 MAX_PROBES = 1000
 """Each probe of `weave check` has its own entry. A separate limit keeps probes from evicting other denials."""
 MAX_REQUESTS = 200
@@ -88,13 +90,15 @@ class DenialLog:
         count.last_seen_at = now
         self._stats_by_attempt.move_to_end(attempt)
         if len(self._stats_by_attempt) > MAX_DENIALS:
-            self._evict_oldest()
+            for excess in _select_excess(self._stats_by_attempt):
+                self._evict(excess)
 
     def _add_probe(self, attempt: DeniedAttempt, now: float) -> None:
         self._stats_by_probe[attempt] = _DenialStats(connection_count=1, last_seen_at=now)
         self._stats_by_probe.move_to_end(attempt)
         if len(self._stats_by_probe) > MAX_PROBES:
-            self._stats_by_probe.popitem(last=False)
+            for excess in _select_excess(self._stats_by_probe):
+                del self._stats_by_probe[excess]
 
     def _truncate_or_group_request(self, request: str) -> str:
         """Return the truncated text under which a denied HTTP request is recorded.
@@ -107,10 +111,10 @@ class DenialLog:
 
     def _expire_denials(self, now: float) -> None:
         while self._stats_by_attempt and now - next(iter(self._stats_by_attempt.values())).last_seen_at > KEPT_S:
-            self._evict_oldest()
+            self._evict(next(iter(self._stats_by_attempt)))
 
-    def _evict_oldest(self) -> None:
-        attempt, _ = self._stats_by_attempt.popitem(last=False)
+    def _evict(self, attempt: DeniedAttempt) -> None:
+        del self._stats_by_attempt[attempt]
         self._entry_count_by_http_request[attempt.http_method_and_path] -= 1
         if not self._entry_count_by_http_request[attempt.http_method_and_path]:
             del self._entry_count_by_http_request[attempt.http_method_and_path]
@@ -123,6 +127,12 @@ class DenialLog:
             for attempt, count in (*self._stats_by_attempt.items(), *self._stats_by_probe.items())
             if now - count.last_seen_at <= min(since_s, KEPT_S)
         ]
+
+
+def _select_excess(attempts: Reversible[DeniedAttempt]) -> list[DeniedAttempt]:
+    """Return the oldest attempts of the busiest clients. The external clients of one server share a quota."""
+    ordered = order_by_quota([*reversed(attempts)], lambda attempt: attempt.container_ids[0] or attempt.destination)
+    return ordered[-EVICTION_BATCH:]
 
 
 def _build_report(attempt: DeniedAttempt, count: _DenialStats, now: float) -> DenialReport:

@@ -140,6 +140,34 @@ def test_a_port_scan_affects_nothing_else(net: World) -> None:
         expect(net, "h1", {**before, key: before.get(key, 0) + 3}, "--from", "web")
         expect(net, "h2", {("late", db[4], "tcp", PORT): 1}, "--from", "late")
     assert len(counts(net, "h1", "--from", "scanner")) > 1000
+    marked = {(flow["From"]["Name"], flow.get("Incomplete")) for flow in flows(net, "h2", "--to", "db")}
+    assert {name for name, is_incomplete in marked if is_incomplete} == {"scanner"}
+    assert ("web", None) in marked
+
+
+def test_a_continuous_scan_leaves_each_neighbour_its_quota(net: World) -> None:
+    db = addresses(net, "db")[4]
+    scan = f"while True:\n exec({SCAN!r})"
+    with probes.run_in_background(net.lab, "scanner", sys.executable, "-ISc", scan, db):
+        net.until(lambda: flows(net, "h1", "--from", "scanner"), lambda seen: len(seen) > 3000, "there is no scan")
+        net.python("web", SCAN.replace("range(1, 40000)", "range(41000, 41100)"), db)
+    net.until(
+        lambda: [flow.get("Incomplete") for flow in flows(net, "h1", "--from", "web") if flow["Port"] >= 41000],
+        lambda seen: seen == [None] * 100,
+        "flows of web are missing",
+    )
+
+
+def test_probes_neither_refresh_a_flow_nor_add_bytes(net: World) -> None:
+    db = addresses(net, "db")[4]
+    net.python("web", CONNECT, db, str(PORT), "1")
+    time.sleep(2 * FRESH_S)
+    [before] = flows(net, "h1", "--from", "web", "--to", db, "--port", f"tcp/{PORT}")
+    net.weave("h1", "check", "web", db, f"tcp/{PORT}")
+    time.sleep(2 * FRESH_S)
+    [after] = flows(net, "h1", "--from", "web", "--to", db, "--port", f"tcp/{PORT}")
+    assert (after["Connections"], after["Bytes"]) == (before["Connections"], before["Bytes"])
+    assert after["SecondsAgo"] > before["SecondsAgo"]
 
 
 @pytest.mark.exhaustive

@@ -19,9 +19,9 @@ def test_the_table_has_a_line_for_each_flow_and_reports_missing_data() -> None:
     assert render_flows(merge_flows([], {}, 0)) == "no connections\n"
 
 
-def test_the_latest_flows_of_all_hosts_come_first() -> None:
+def test_the_latest_flows_come_first_and_a_full_report_keeps_the_quiet_client() -> None:
     report = merge_flows([FLOWS[1], *[FLOWS[0]] * MAX_FLOWS], {}, 1)
-    assert report["Flows"] == [FLOWS[0]] * MAX_FLOWS
+    assert report["Flows"] == [*[{**FLOWS[0], "Incomplete": True}] * (MAX_FLOWS - 1), FLOWS[1]]
     assert report["LeftOut"] == 2
 
 

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address
 
-from weave.npc.denials import KEPT_S, MAX_DENIALS, MAX_PROBES, MAX_REQUESTS, DenialLog, DeniedAttempt
+from weave.npc.denials import EVICTION_BATCH, KEPT_S, MAX_DENIALS, MAX_PROBES, MAX_REQUESTS, DenialLog, DeniedAttempt
 from weave.npc.policy.model import Direction
 
 WEB, DB = ip_address("10.32.0.1"), ip_address("10.32.0.2")
@@ -44,7 +44,7 @@ def test_the_latest_are_kept_for_an_hour() -> None:
     for port in range(MAX_DENIALS + 5):
         denials.add(attempt(port), 4000, port)
     found = [row["port"] for row in denials.recent_denials(MAX_DENIALS, KEPT_S)]
-    assert found == list(range(5, MAX_DENIALS + 5))
+    assert found == list(range(EVICTION_BATCH, MAX_DENIALS + 5))
     assert denials.recent_denials(KEPT_S + MAX_DENIALS + 5, 2 * KEPT_S) == []
 
 
@@ -66,5 +66,13 @@ def test_probes_are_listed_one_by_one_and_evict_no_other_denial() -> None:
         denials.add(attempt()._replace(probe_id=port), port, 2)
     real, *probes = denials.recent_denials(3, 60)
     assert (real["connections"], "probe_id" in real) == (1, False)
-    assert len({probe["probe_id"] for probe in probes}) == MAX_PROBES
+    assert MAX_PROBES - EVICTION_BATCH < len({probe["probe_id"] for probe in probes}) <= MAX_PROBES
     assert denials.recent_denials(3 + KEPT_S, 2 * KEPT_S) == []
+
+
+def test_a_busy_client_evicts_only_its_own_denials() -> None:
+    denials = DenialLog()
+    denials.add(attempt()._replace(container_ids=("web", "")), 4000, 0)
+    for port in range(2 * MAX_DENIALS):
+        denials.add(attempt(port)._replace(container_ids=("torrent", "")), 4000, 1)
+    assert denials.recent_denials(2, 60)[0].get("source_container") == "web"

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from weave.api.flows import MAX_SINCE_S, FlowReport, FlowsReport
+from weave.api.text.flows import describe_incomplete_flows
 from weave.cli.common import router_client
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
 from weave.model.durations import parse_duration
@@ -27,6 +28,8 @@ class CollectedFlowHistory:
     """One sentence for each part of the flows that is missing, with the reason."""
     watched_s: Mapping[str, int]
     """By container ID: for how long its workload has been recorded."""
+    missing_hosts: Mapping[str, str]
+    """The hosts whose flows are not complete, and why."""
 
 
 def read_flow_history(since: str) -> CollectedFlowHistory:
@@ -40,7 +43,11 @@ def read_flow_history(since: str) -> CollectedFlowHistory:
     gaps = [f"{host}: {why}" for host, why in flows_report["Missing"].items()]
     if left_out := flows_report["LeftOut"]:
         gaps.append(f"{left_out} recorded flows did not fit into the responses; choose a shorter --since")
-    return CollectedFlowHistory(flows_report["Flows"], owners, gaps, flows_report.get("Watched", {}))
+    elif warning := describe_incomplete_flows(flows_report["Flows"]):
+        gaps.append(warning)
+    return CollectedFlowHistory(
+        flows_report["Flows"], owners, gaps, flows_report.get("Watched", {}), flows_report["Missing"]
+    )
 
 
 def _fetch_flows_by_client_subnet(first: FlowsReport, since_s: int, owners: Collection[IPAddress]) -> FlowsReport:

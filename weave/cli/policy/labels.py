@@ -4,7 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 import click
 
-from weave.api.flows import FlowEndpointReport, matches_endpoint
+from weave.api.flows import FlowEndpointReport, matches_endpoint, quota_owner_of_flow
+from weave.api.workloads import compose_workload_of
 from weave.cli.common import print_json
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
 from weave.cli.policy.flow_history import CollectedFlowHistory
@@ -37,6 +38,7 @@ def print_suggested_labels(
             f"no connections of {selector or 'any workload'} were recorded in the last {since}, so no label can be "
             "suggested; labels apply only to Docker and Podman containers"
         )
+    gaps = _find_history_gaps(cluster, record, workloads)
     suggester = LabelSuggester(
         cluster,
         record.flows,
@@ -47,16 +49,37 @@ def print_suggested_labels(
     labels = [
         suggester.suggest(workload, [endpoint["ContainerID"] for endpoint in containers])
         for workload, containers in workloads.items()
+        if workload not in gaps
     ]
     if as_json:
         print_json([label_json(label) for label in labels])
-    else:
+    elif labels:
         click.echo("\n\n".join(map(label_yaml, labels)))
+    errors = [f"no label for {workload}, whose history is incomplete: {gap}" for workload, gap in gaps.items()]
     if too_long := [label.workload for label in labels if label.value is None]:
-        raise LocalError(
+        errors.append(
             f"the private destinations of {', '.join(too_long)} do not fit into the {MAX_TEXT_BYTES} bytes of "
             f"{EGRESS_LABEL}; list their subnets instead, or run the command without --labels to get a policy"
         )
+    if errors:
+        raise LocalError("\n".join(errors))
+
+
+def _find_history_gaps(
+    cluster: ClusterSnapshot, record: CollectedFlowHistory, workloads: Mapping[str, list[FlowEndpointReport]]
+) -> dict[str, str]:
+    """Return why the flows of a workload are incomplete. A label from such flows would deny wanted connections."""
+    gaps = {
+        quota_owner_of_flow(flow): "it has more flows than weave records; write the label, or pass a shorter --since"
+        for flow in record.flows
+        if "Incomplete" in flow
+    }
+    placements = [(compose_workload_of(pod.labels), pod.node or "") for pod in cluster.pods.values()]
+    placements += [(workload, end["NickName"]) for workload, containers in workloads.items() for end in containers]
+    for workload, host in placements:
+        if host in record.missing_hosts:
+            gaps[workload] = f"its host {host} {record.missing_hosts[host]}"
+    return {workload: gaps[workload] for workload in workloads if workload in gaps}
 
 
 def _find_running_containers(

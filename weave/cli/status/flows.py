@@ -10,7 +10,6 @@ from weave.api.flows import MAX_SINCE_S, FlowsReport
 from weave.api.text.completion import endpoint_names, is_known_endpoint
 from weave.api.text.flows import render_flows
 from weave.api.workloads import (
-    endpoint_ips,
     find_endpoints_by_name,
     group_flows_by_workload,
     is_query_to_weave_dns,
@@ -97,27 +96,10 @@ def flows(
 
 
 def _fetch_flows(query: dict[str, str], *, hides_weave_dns: bool) -> FlowsReport:
-    """Fetch the flows that match a query. The router does not know workloads, so this function filters by them."""
-    addresses = {name: _workload_addresses(value) for name, value in query.items() if name in ("from", "to")}
-    router_query = {name: value for name, value in query.items() if not addresses.get(name)}
-    report = cast("FlowsReport", router_client().request_json("GET", "flows", query=router_query))
-    clients = addresses.get("from")
-    servers = addresses.get("to")
-    report["Flows"] = [
-        flow
-        for flow in report["Flows"]
-        if (not clients or flow["From"]["Address"] in clients)
-        and (not servers or flow["To"]["Address"] in servers)
-        and not (hides_weave_dns and is_query_to_weave_dns(flow))
-    ]
+    report = cast("FlowsReport", router_client().request_json("GET", "flows", query=query))
+    if hides_weave_dns:
+        report["Flows"] = [flow for flow in report["Flows"] if not is_query_to_weave_dns(flow)]
     return report
-
-
-def _workload_addresses(name: str) -> set[str]:
-    """Return the IPs of the workload `name`; empty if there is none, or if the router can resolve the name."""
-    report = router_client().report()
-    endpoints = [] if is_known_endpoint(name, report) else find_endpoints_by_name(report, name)
-    return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
 
 def _render_by_container(flows_report: FlowsReport) -> str:
@@ -137,7 +119,7 @@ def _require_known_endpoints(arguments: Sequence[str]) -> None:
     """Raise `LocalError` if a filter matches no known endpoint, because the filter is probably mistyped."""
     report = router_client().report()
     for word in arguments:
-        if not is_known_endpoint(word, report) and not _workload_addresses(word):
+        if not is_known_endpoint(word, report) and not find_endpoints_by_name(report, word):
             raise LocalError(
                 f"no container, service or host is called {word!r}{suggest_similar_name(word, endpoint_names(report))}"
             )

@@ -2,7 +2,7 @@
 
 The kernel's counters are cumulative. The increase since the last poll is added to a one-minute bucket, so that any
 recent period can be summed. A flow keeps the names of its endpoints after the containers are removed. Another container
-with the same address starts a new flow. A flow expires an hour after its last packet, or when there are too many flows.
+with the same address starts a new flow. A flow expires an hour after its last packet, or beyond its client's quota.
 
 The kernel keeps counting while the router restarts, so `weave.features.flows.snapshot` saves the flows.
 """
@@ -10,16 +10,25 @@ The kernel keeps counting while the router restarts, so `weave.features.flows.sn
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from heapq import nsmallest
 from itertools import batched
 
-from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport, add_dns_names
+from weave.api.flows import (
+    COUNTED_S,
+    FlowEndpointReport,
+    FlowQuery,
+    FlowReport,
+    add_dns_names,
+    quota_owner,
+    workload_or_address,
+)
 from weave.api.services import ServiceReport, backend_addresses, find_service, parse_port
 from weave.defaults import MAX_PORT
 from weave.features.flows.endpoints import EndpointNameResolver
-from weave.features.flows.ruleset import PROTOCOLS, Totals, decode_flow_key, encode_flow_key
+from weave.features.flows.ruleset import MAX_ELEMENTS, PROTOCOLS, Totals, decode_flow_key, encode_flow_key
+from weave.model.addresses import ip_address
 from weave.model.domain_names import merge_names
 from weave.model.protocols import IPPROTO_UDP
+from weave.model.quota import order_by_quota
 from weave.netlink.conntrack import FiveTuple
 
 SLOT_S = 60
@@ -76,6 +85,10 @@ class CountedFlow:
     dns_names: tuple[str, ...] = ()
     """The names that the client has resolved to the server, the latest first."""
 
+    def owner(self) -> str:
+        """Return whose quota the flow uses."""
+        return quota_owner(self.client, self.server)
+
     def try_fill_endpoint_names(self, client: FlowEndpointReport, server: FlowEndpointReport) -> bool:
         """Fill in the flow's missing endpoint names; return False if an IP was reassigned to another container."""
         for old, new in ((self.client, client), (self.server, server)):
@@ -116,6 +129,8 @@ class FlowStore:
         """Flows of removed containers whose address now belongs to another container."""
         self.last_counter_totals: Totals = {}
         """The kernel's counters at the last reading."""
+        self.truncated_at: dict[str, float] = {}
+        """By quota owner: the time of the latest flow that was lost."""
         self._last_read_at = 0.0
 
     def set_counter_baseline(self, totals: Totals) -> None:
@@ -128,10 +143,14 @@ class FlowStore:
             seen = self.last_counter_totals.get(name, {})
             for key, total in counted.items():
                 before = seen.get(key, 0)
-                if total != before:  # a smaller total belongs to a new element
+                if total != before and name.startswith("missed"):
+                    self._record_missed_flow(key, now)
+                elif total != before:  # a smaller total belongs to a new element
                     self._add_counter_delta(
                         name[:-1], key, now, total - before if total > before else total, is_new=not before
                     )
+        if any(len(totals.get(name, ())) >= MAX_ELEMENTS for name in ("opened4", "opened6")):
+            self.truncated_at |= {flow.owner(): now for flow in self.flows.values()}
         self.last_counter_totals = totals
         self._update_dns_names(active_since=self._last_read_at - NAME_DELAY_S)
         self._last_read_at = now
@@ -204,14 +223,22 @@ class FlowStore:
         connections = int(is_new) if protocol == IPPROTO_UDP else number
         flow.add_counts(now, *((0, number) if set_name == "carried" else (connections, 0)))
 
+    def _record_missed_flow(self, packed_client: bytes, now: float) -> None:
+        address = ip_address(packed_client)
+        address, _ = self._name_resolver.foreign_addresses.translate(address, address, self._last_read_at, now)
+        self.truncated_at[workload_or_address(self._name_resolver.endpoint_at(address))] = now
+
+    def _select_retained(self, flows: Iterable[CountedFlow], now: float) -> list[CountedFlow]:
+        recent = [flow for flow in flows if now - flow.last_seen_at <= COUNTED_S]
+        if len(recent) > MAX_FLOWS:
+            recent = order_by_quota(sorted(recent, key=lambda flow: -flow.last_seen_at), CountedFlow.owner)
+        for flow in recent[MAX_FLOWS:]:
+            self.truncated_at[flow.owner()] = max(flow.last_seen_at, self.truncated_at.get(flow.owner(), 0))
+        return recent[:MAX_FLOWS]
+
     def _expire_flows(self, now: float) -> None:
-        self.flows_of_removed_containers = [
-            flow for flow in self.flows_of_removed_containers if now - flow.last_seen_at <= COUNTED_S
-        ][-MAX_FLOWS:]
-        old = [key for key, flow in self.flows.items() if now - flow.last_seen_at > COUNTED_S]
-        if len(self.flows) - len(old) > MAX_FLOWS:
-            old = nsmallest(len(self.flows) - MAX_FLOWS, self.flows, key=lambda key: self.flows[key].last_seen_at)
-        for key in old:
-            del self.flows[key]
+        self.truncated_at = {owner: time for owner, time in self.truncated_at.items() if now - time <= COUNTED_S}
+        self.flows_of_removed_containers = self._select_retained(self.flows_of_removed_containers, now)
+        self.flows = {flow.key: flow for flow in self._select_retained(self.flows.values(), now)}
         for flow in (*self.flows.values(), *self.flows_of_removed_containers):
             flow.drop_buckets_before(int((now - COUNTED_S) // SLOT_S))

@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import batched
 from math import inf
@@ -24,6 +25,7 @@ from weave.api.flows import (
     HttpRequestCountReport,
     add_dns_names,
     list_flow_containers,
+    mark_incomplete,
 )
 from weave.api.report import EndpointReport
 from weave.clock import sleep_aligned_to_second, sleep_until_multiple_of
@@ -39,6 +41,7 @@ from weave.features.flows.ruleset import (
     build_flow_counter_table,
     foreign_port_elements,
     read_counter_totals,
+    seconds_until_full,
     select_counters_to_evict,
 )
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
@@ -220,8 +223,10 @@ class FlowCollector:
             task_status.started()
             while True:
                 await self._poll_counters()
-                if (budget_s := self._poll_duration_s / MAX_CPU_SHARE) > READ_INTERVAL_S:
-                    await sleep_aligned_to_second(budget_s)
+                totals = {} if self._flow_store is None else self._flow_store.last_counter_totals
+                interval_s = min(self._poll_duration_s / MAX_CPU_SHARE, seconds_until_full(totals))
+                if interval_s > READ_INTERVAL_S:
+                    await sleep_aligned_to_second(interval_s)
                 else:
                     await sleep_until_multiple_of(READ_INTERVAL_S)
 
@@ -248,6 +253,8 @@ class FlowCollector:
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
         await self._fetch_dns_names()
+        await self._update_endpoint_names()
+        query = self._resolve_workloads(query)
         flows = [] if query.only_denied else await self._query_allowed_flows(query)
         await self._update_endpoint_names()  # a denial can name a container that has just started
         verdicts = await fetch_npc_flow_reports(self._npc_socket, self._name_resolver, query.since_s, self._nickname)
@@ -257,6 +264,13 @@ class FlowCollector:
             verdicts.http_request_counts,
             self._poll_error or verdicts.unavailable_reason or (FULL if self._is_counter_set_full else ""),
         )
+
+    def _resolve_workloads(self, query: FlowQuery) -> FlowQuery:
+        if query.source_backends is None:
+            query = replace(query, source_backends=self._name_resolver.find_workload_ips(query.source))
+        if query.destination_backends is None:
+            query = replace(query, destination_backends=self._name_resolver.find_workload_ips(query.destination))
+        return query
 
     def watched_seconds(self, flows: Iterable[FlowReport], since_s: int) -> dict[str, int]:
         """Return for how much of the last `since_s` seconds the workload of each container in `flows` was recorded."""
@@ -276,7 +290,7 @@ class FlowCollector:
         flows = store.reports(time.monotonic(), query.since_s, self._nickname)
         if query.since_s > COUNTED_S:
             flows += self._history_file.flow_reports(query.since_s, flows)
-        return [flow for flow in flows if query.matches(flow)]
+        return mark_incomplete(filter(query.matches, flows), self._history_file.list_truncated(query.since_s))
 
     async def _save_history(self) -> None:
         """Load the flow history, then periodically merge the counted flows into the history and save it to disk."""
@@ -343,17 +357,17 @@ class FlowCollector:
         return FlowStore(self._name_resolver)
 
     def _read_counters(self, store: FlowStore, take_cached_bytes: Mapping[FiveTuple, int]) -> None:
-        """Read the flow counters into `store`, evict idle flows from nearly full sets, and save `store` when due."""
+        """Read the flow counters into `store`, evict flows from nearly full sets, and save `store` when due."""
         started = time.thread_time()
         totals = read_counters()
         if totals is None:
             return  # another program has just deleted the table, and `ManagedTable` restores it
-        idle = select_counters_to_evict(totals, store.last_counter_totals)
+        evicted = select_counters_to_evict(totals, store.last_counter_totals)
         now = self._counters_read_at = time.monotonic()
         store.add_counter_deltas(totals, now)
         store.add_flow_cache_bytes(take_cached_bytes, now)
         self._history_file.start_watching(store)
-        for name, keys in idle.items():
+        for name, keys in evicted.items():
             delete_flow_counters(name, keys)
             store.clear_counter_baselines(name, keys)
         if now - self._snapshot_saved_at > SAVE_INTERVAL_S:
@@ -393,4 +407,4 @@ def delete_flow_counters(name: str, keys: Sequence[bytes]) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
         for batch in batched(keys, DELETE_BATCH):
             elements = [NftSetElement(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in batch]
-            netlink.transact(element_transaction(elements, []), "delete the counters of idle flows")
+            netlink.transact(element_transaction(elements, []), "delete the counters of evicted flows")

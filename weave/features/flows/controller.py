@@ -42,10 +42,11 @@ class FlowController:
         collector: FlowCollector | None,
         domain: str,
         services: Callable[[], Sequence[ServiceReport]],
+        probe_log: ProbeLog,
     ) -> None:
         """Create the controller. `collector` is None if flow counting is disabled on this host."""
         self.rpc = RpcChannel(mesh, KIND, self._handle_flow_query)
-        self.probe_log = ProbeLog()
+        self.probe_log = probe_log
         self._mesh = mesh
         self._nickname = nickname
         self._collector = collector
@@ -90,21 +91,21 @@ class FlowController:
             else:
                 counting[host] = peer.name
 
-        probes: list[AgedProbe] = []
+        probes: dict[str, list[AgedProbe]] = {}
         watched = [] if self._collector is None else [*self._collector.watched_seconds(flows, query.since_s).items()]
 
         async def query_peer(
             peer: PeerName, host: str
         ) -> tuple[list[FlowReport], int, str, list[HttpRequestCountReport]]:
             answer = await self.rpc.call(peer, QUERY.to_map(query))
-            probes.extend(decode_probes(answer))
+            probes[host] = decode_probes(answer)
             watched.extend(decode_watched_seconds(answer))
             return *decode_flows(answer, host), decode_http_request_counts(answer, host)
 
         answers, unanswered = await call_all_hosts(counting, query_peer, RPC_TIMEOUT_S)
         missing |= unanswered | {host: reason for host, (_, _, reason, _) in answers.items() if reason}
         flows += (flow for host_flows, *_ in answers.values() for flow in host_flows)
-        probes += self.probe_log.list_recent(trio.current_time(), query.since_s)
+        probes[self._nickname] = self.probe_log.list_recent(trio.current_time(), query.since_s)
         merged = merge_flows(
             mark_probes(flows, probes, self._resolve_services),
             missing,

@@ -7,9 +7,9 @@ flows are read from the kernel.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
 
-from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport, build_flow_endpoint
+from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport, build_flow_endpoint, matches_endpoint
 from weave.api.report import EndpointReport
-from weave.api.workloads import compose_workload_of
+from weave.api.workloads import compose_workload_of, identify_workload
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.dns_names import DnsNameStore
 from weave.features.flows.foreign_addresses import ForeignAddressTable
@@ -154,6 +154,19 @@ class EndpointNameResolver:
             "ContainerID": container_id,
         }
         return self._former_owners.get((address, container_id), unknown)
+
+    def find_workload_ips(self, selector: str) -> frozenset[str] | None:
+        """Return the IPs of the workload or the container `selector`; None if flows match that filter as it is."""
+        if any(matches_endpoint(selector, self.endpoint_at(address)) for address in self._endpoints_by_address):
+            return None
+        addresses = set()
+        for address, row in self._endpoints_by_address.items():
+            names = [] if self._dns_names_of is None else self._dns_names_of(address)
+            short_names = [name.removesuffix(self._domain) for name in names]
+            member = identify_workload(row["ContainerID"], short_names, row["Labels"])
+            if selector in (member.workload_name, member.container_name):
+                addresses.add(str(address))
+        return frozenset(addresses) or None
 
     def is_remote(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a remote container or a remote host on the weave network."""

@@ -10,6 +10,7 @@ from weave.features.flows.collector import FlowCollector, flow_snapshot_path
 from weave.features.flows.controller import COUNTS_FLOWS, FlowController
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history_file import FlowHistoryFile, history_path
+from weave.features.flows.probe_store import StoredProbeLog
 from weave.features.traffic.services.controller import ServiceController
 
 
@@ -17,7 +18,14 @@ def build(core: RouterCore, services: ServiceController, cache: FlowCacheControl
     """Build the controller of `weave flows`, and its collector unless flows are disabled."""
     settings = core.settings
     collector = None if settings.no_flows else _build_collector(core, cache)
-    flows = FlowController(core.mesh, settings.nickname, collector, settings.dns_domain, services.status.reports)
+    flows = FlowController(
+        core.mesh,
+        settings.nickname,
+        collector,
+        settings.dns_domain,
+        services.status.reports,
+        StoredProbeLog(settings.socket),
+    )
     return Feature(
         name="flows",
         stage=Stage.AFTER_LINKS,

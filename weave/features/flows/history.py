@@ -5,6 +5,7 @@ that nightly and weekly traffic is also listed. It uses wall-clock times, becaus
 
 The containers of one workload count as one client or server. Otherwise a frequent job would fill the history.
 Likewise, a server with DNS names has one entry for each name, with its latest IP, so that a CDN cannot fill it.
+A full history evicts the flows of its busiest clients, and records that their history is incomplete.
 
 3.1.0 reads the file after a rollback, and rejects further columns. So additions use the existing columns.
 """
@@ -17,6 +18,7 @@ from heapq import nsmallest
 from typing import Any, NamedTuple
 
 from weave.api.flows import (
+    INBOUND_PREFIX,
     MAX_SINCE_S,
     FlowEndpointReport,
     FlowReport,
@@ -25,16 +27,20 @@ from weave.api.flows import (
     build_flow_endpoint,
     collect_workloads,
     flow_group_key,
+    quota_owner,
     workload_or_address,
 )
 from weave.features.flows.aggregation import CountedFlow
 from weave.features.flows.ruleset import PROTOCOLS, decode_flow_key
+from weave.model.quota import order_by_quota
 
 FORMAT = "weave flows 1"
 WORKLOAD_ROW = "workload"
 """The protocol of a row that has only a container's id and workload."""
 WATCHED_ROW = "watched"
 """The protocol of a row that has only a workload and, as its port, the time of its first connection."""
+TRUNCATED_ROW = "truncated"
+"""The protocol of a row that has only a quota owner and, as its port, the time of its latest lost flow."""
 DNS_NAME_PREFIX = "dns:"
 """Marks a server's name as a DNS name, in the file and in keys."""
 MAX_NAMES_PER_CLIENT = 2000
@@ -61,6 +67,10 @@ class HistoryEntry:
         """Return the entry's key in the history."""
         return _key_by_name(flow_group_key(self.client, self.server, self.protocol, self.port), self.dns_name)
 
+    def owner(self) -> str:
+        """Return whose quota the entry uses."""
+        return quota_owner(self.client, self.server)
+
 
 class WatchedWorkload(NamedTuple):
     """A workload, and the Unix time of its first recorded connection."""
@@ -69,12 +79,23 @@ class WatchedWorkload(NamedTuple):
     first_seen_at: float
 
 
-HistoryRow = HistoryEntry | WatchedWorkload
+class Truncation(NamedTuple):
+    """A quota owner, and the Unix time of its latest lost flow."""
+
+    owner: str
+    truncated_at: float
+
+
+HistoryRow = HistoryEntry | WatchedWorkload | Truncation
 
 
 def _key_by_name(key: PairKey, dns_name: str) -> PairKey:
     client, server, protocol, port, is_ipv6 = key
     return client, DNS_NAME_PREFIX + dns_name if dns_name else server, protocol, port, is_ipv6
+
+
+def _is_between_containers(flow: HistoryEntry) -> bool:
+    return bool(flow.client["ContainerID"] and flow.server["ContainerID"])
 
 
 class FlowHistory:
@@ -84,15 +105,40 @@ class FlowHistory:
         self.flows: dict[PairKey, HistoryEntry] = {}
         self._first_seen_at: dict[str, float] = {}
         """By workload."""
+        self._truncated_at: dict[str, float] = {}
+        """By quota owner."""
         for row in rows:
             if isinstance(row, WatchedWorkload):
                 self._first_seen_at[row.workload] = row.first_seen_at
+            elif isinstance(row, Truncation):
+                self.mark_truncated(*row)
             else:
                 self.flows[row.key] = row
+        if len(self.flows) >= MAX_PAIRS and not self._truncated_at:
+            self._infer_truncations()
+
+    def _infer_truncations(self) -> None:
+        """Mark the clients that are older than the oldest external flow. 3.1.0 evicted such flows without a record."""
+        oldest = min((flow.last_seen_at for flow in self.flows.values() if not _is_between_containers(flow)), default=0)
+        for owner in map(HistoryEntry.owner, self.flows.values()):
+            if self._first_seen_at.get(owner, 0) < oldest:
+                self.mark_truncated(owner, oldest)
 
     def rows(self) -> list[HistoryRow]:
         """Return the contents of the history file. Another thread may call `start_watching` in the meantime."""
-        return [*map(WatchedWorkload._make, self._first_seen_at.copy().items()), *self.flows.values()]
+        return [
+            *map(WatchedWorkload._make, self._first_seen_at.copy().items()),
+            *map(Truncation._make, self._truncated_at.copy().items()),
+            *self.flows.values(),
+        ]
+
+    def mark_truncated(self, owner: str, lost_at: float) -> None:
+        """Record that a flow of a quota owner, which was last seen at `lost_at`, is lost."""
+        self._truncated_at[owner] = max(round(lost_at), self._truncated_at.get(owner, 0))
+
+    def list_truncated(self, since: float) -> set[str]:
+        """Return the quota owners that have lost a flow which was last seen at or after `since`."""
+        return {owner for owner, lost_at in self._truncated_at.items() if lost_at >= since}
 
     def start_watching(self, endpoints: Iterable[FlowEndpointReport], now: float) -> None:
         """Record the first connection of each new workload among these containers."""
@@ -124,15 +170,24 @@ class FlowHistory:
                 self.flows[key] = entry
 
     def expire_flows(self, now: float) -> None:
-        """Drop expired flows. Above the size limit, evict the oldest flows, but container-to-container flows last."""
+        """Drop expired flows. A client beyond its quota loses its oldest flows, but those to containers last."""
+        self.flows = {key: flow for key, flow in self.flows.items() if now - flow.last_seen_at <= MAX_SINCE_S}
         self._evict_excess_names()
-        old = [key for key, flow in self.flows.items() if now - flow.last_seen_at > MAX_SINCE_S]
-        if len(self.flows) - len(old) > MAX_PAIRS:
-            old = nsmallest(len(self.flows) - MAX_PAIRS, self.flows, key=lambda key: self._retention_priority(key, now))
-        for key in old:
-            del self.flows[key]
+        if len(self.flows) > MAX_PAIRS:
+            ranked = sorted(
+                self.flows.values(), key=lambda flow: (not _is_between_containers(flow), -flow.last_seen_at)
+            )
+            for flow in order_by_quota(ranked, HistoryEntry.owner)[MAX_PAIRS:]:
+                self._evict(flow.key)
         workloads = {workload for client, server, *_ in self.flows for workload in (client, server)}
         self._first_seen_at = {name: time for name, time in self._first_seen_at.items() if name in workloads}
+        self._truncated_at = {
+            owner: time for owner, time in self._truncated_at.items() if owner.removeprefix(INBOUND_PREFIX) in workloads
+        }
+
+    def _evict(self, key: PairKey) -> None:
+        flow = self.flows.pop(key)
+        self.mark_truncated(flow.owner(), flow.last_seen_at)
 
     def _evict_excess_names(self) -> None:
         keys_by_client: defaultdict[str, list[PairKey]] = defaultdict(list)
@@ -141,12 +196,7 @@ class FlowHistory:
                 keys_by_client[key[0]].append(key)
         for keys in keys_by_client.values():
             for key in nsmallest(len(keys) - MAX_NAMES_PER_CLIENT, keys, key=lambda key: self.flows[key].last_seen_at):
-                del self.flows[key]
-
-    def _retention_priority(self, key: PairKey, now: float) -> tuple[bool, bool, float]:
-        flow = self.flows[key]
-        is_inside = bool(flow.client["ContainerID"] and flow.server["ContainerID"])
-        return now - flow.last_seen_at <= MAX_SINCE_S, is_inside, flow.last_seen_at
+                self._evict(key)
 
     def historical_flow_reports(
         self, now: float, since_s: float, host: str, counted: Sequence[FlowReport]
@@ -183,8 +233,10 @@ def encode_history(rows: Iterable[HistoryRow]) -> Iterator[str]:
     yield f"{FORMAT}\n"
     written: set[str] = set()
     for flow in rows:
-        if isinstance(flow, WatchedWorkload):
-            yield _encode_row([flow.workload, "", "", "", "", "", "", "", WATCHED_ROW, round(flow.first_seen_at), 0])
+        if not isinstance(flow, HistoryEntry):
+            name, time = flow
+            kind = TRUNCATED_ROW if isinstance(flow, Truncation) else WATCHED_ROW
+            yield _encode_row([name, "", "", "", "", "", "", "", kind, round(time), 0])
             continue
         for container, workload in collect_workloads((flow.client, flow.server)).items():
             if container not in written:
@@ -223,6 +275,8 @@ def decode_history(lines: Iterable[str]) -> Iterator[HistoryRow]:
             workloads[row[3]] = row[0]
         elif row[8] == WATCHED_ROW:
             yield WatchedWorkload(row[0], row[9])
+        elif row[8] == TRUNCATED_ROW:
+            yield Truncation(row[0], row[9])
         else:
             yield _decode_entry(row, workloads)
 

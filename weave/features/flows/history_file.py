@@ -68,10 +68,16 @@ class FlowHistoryFile:
         self._merged_at = now - MERGE_OVERLAP_S
 
     def start_watching(self, store: FlowStore) -> None:
-        """Record the first connection of each new workload in `store`."""
+        """Record the first connection of each new workload in `store`, and the flows that `store` has lost."""
         endpoints = {end["ContainerID"]: end for flow in store.flows.values() for end in (flow.client, flow.server)}
         endpoints.pop("", None)
         self._history.start_watching(endpoints.values(), time.time())
+        for owner, lost_at in store.truncated_at.items():
+            self._history.mark_truncated(owner, lost_at + time.time() - time.monotonic())
+
+    def list_truncated(self, since_s: float) -> set[str]:
+        """Return the quota owners that have lost a flow of the last `since_s` seconds."""
+        return self._history.list_truncated(time.time() - since_s)
 
     def watched_seconds(self, endpoint: FlowEndpointReport) -> int:
         """Return the time since the first recorded connection of a container's workload. This does not block."""

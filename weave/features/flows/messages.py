@@ -8,10 +8,11 @@
               "n": how many flows were left out; "w": why flows are missing, or empty
               "k": optional: the workloads of Compose containers [[index into "e", workload], ...]
               "i": optional: denials that claim to be probes of `weave check` [[index into "f", probe id], ...]
+              "x": optional: the flows whose quota owner has lost other flows [index into "f", ...]
               "d": optional: the names that clients have resolved to servers [[index into "f", [name, ...]], ...]
               "t": optional: for how long the workloads have been recorded [[container, seconds], ...]
               "p": optional: unanswered probes that this router has sent [[protocol, probe id, destination or empty,
-                   port, tenths of a second ago], ...]
+                   port, tenths of a second ago], ...]; the list is complete from its oldest entry on
 
 In a flow, the client and the server are indexes into the list "e". Unknown keys are skipped.
 """
@@ -26,6 +27,7 @@ from weave.api.flows import (
     HttpRequestCountReport,
     build_flow_endpoint,
     collect_workloads,
+    limit_flows,
     list_flow_containers,
 )
 from weave.features.flows.probes import MAX_PROBES, AgedProbe, Probe
@@ -59,6 +61,7 @@ _FLOWS = list_of(row(COUNT, COUNT, _TEXT, PORT, COUNT, nullable(COUNT), COUNT, B
 _REQUEST_COUNTS = list_of(row(_TEXT, COUNT, COUNT), MAX_REQUEST_COUNTS, truncates=True)
 _WORKLOADS = list_of(row(COUNT, _TEXT), 2 * MAX_FLOWS)
 _PROBE_IDS = list_of(row(COUNT, PORT), MAX_FLOWS)
+_INCOMPLETE = list_of(COUNT, MAX_FLOWS)
 _DNS_NAMES = list_of(row(COUNT, list_of(_TEXT, MAX_NAMES_PER_IP, truncates=True)), MAX_FLOWS)
 _WATCHED = list_of(row(_TEXT, COUNT), 2 * MAX_FLOWS)
 _PROBES = list_of(row(_TEXT, PORT, _TEXT, PORT, COUNT), MAX_PROBES)
@@ -74,7 +77,7 @@ def encode_flows(
     """Encode as many of the latest flows as fit into one RPC reply."""
     busiest = sorted(requests, key=lambda count: -count["Allowed"] - count["Refused"])
     counts = _REQUEST_COUNTS.encode(tuple((count["Policy"], count["Allowed"], count["Refused"]) for count in busiest))
-    included = sorted(flows, key=lambda flow: flow["SecondsAgo"])[:MAX_FLOWS]
+    included = limit_flows(flows, MAX_FLOWS)
     while True:
         endpoints: dict[tuple[str, ...], int] = {}
         rows: list[Plain] = [
@@ -105,6 +108,8 @@ def encode_flows(
             answer["i"] = _PROBE_IDS.encode(probe_ids)
         if names := tuple((index, flow["DNSNames"]) for index, flow in enumerate(included) if "DNSNames" in flow):
             answer["d"] = _DNS_NAMES.encode(names)
+        if incomplete := tuple(index for index, flow in enumerate(included) if "Incomplete" in flow):
+            answer["x"] = _INCOMPLETE.encode(incomplete)
         if watched_s:
             containers = list_flow_containers(included)
             answer["t"] = _WATCHED.encode(tuple(pair for pair in watched_s.items() if pair[0] in containers))
@@ -112,7 +117,7 @@ def encode_flows(
             answer["p"] = _PROBES.encode(tuple((*probe, int(age_s * TENTHS)) for probe, age_s in probes))
         if len(pack(answer)) <= MAX_BYTES:
             return answer
-        included = included[: len(included) * 3 // 4]
+        included = limit_flows(included, len(included) * 3 // 4)
         probes = probes if included else ()
 
 
@@ -157,6 +162,10 @@ def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport
         if index >= len(flows):
             raise WireError("invalid DNS names: they do not refer to a flow of the reply")
         flows[index]["DNSNames"] = list(names)
+    for index in _INCOMPLETE.decode(body.get("x", []), "incomplete flows"):
+        if index >= len(flows):
+            raise WireError("invalid mark of an incomplete history: it does not refer to a flow of the reply")
+        flows[index]["Incomplete"] = True
     return flows, COUNT.decode(body.get("n"), "a number of flows"), _TEXT.decode(body.get("w"), "a warning")
 
 

@@ -2,12 +2,14 @@
 
 Any container can send with the TTL of a probe, so that TTL proves nothing. It only makes weave-npc report the denial
 separately, with the probe id: the source port, or the identifier of an echo request. The denial counts as a probe
-only if a router confirms that it has sent that probe at that time. All others stay ordinary denials, as do DNS
-queries and the probes that a container sends to a published port or a Kubernetes Service.
+if a router confirms that it has sent that probe at that time, or if the client's router cannot refute that, because it
+does not answer or its log starts later. All others stay ordinary denials, as do DNS queries and the probes that a
+container sends to a published port or a Kubernetes Service.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from weave.api.flows import FlowQuery, FlowReport
@@ -33,6 +35,8 @@ class Probe(NamedTuple):
 
 AgedProbe = tuple[Probe, float]
 """A probe, and the seconds since it was sent."""
+LOG_START = Probe("", 0, "", 0)
+"""The first entry of a new log. A log is complete from its oldest entry on."""
 
 
 class ProbeLog:
@@ -53,17 +57,20 @@ class ProbeLog:
         self._sent_at.pop(probe, None)
 
     def list_recent(self, now: float, since_s: float) -> list[AgedProbe]:
-        """Return the probes that may have been denied in the last `since_s` seconds."""
-        aged = [(probe, now - sent_at) for probe, sent_at in self._sent_at.items()]
-        return [(probe, age_s) for probe, age_s in aged if age_s <= since_s + MAX_AGE_DIFFERENCE_S][-MAX_PROBES:]
+        """Return the oldest entry, and the probes that may have been denied in the last `since_s` seconds."""
+        aged = [(probe, now - sent_at) for probe, sent_at in self._sent_at.items()][-MAX_PROBES:]
+        return aged[:1] + [(probe, age_s) for probe, age_s in aged[1:] if age_s <= since_s + MAX_AGE_DIFFERENCE_S]
 
 
 def mark_probes(
-    flows: Iterable[FlowReport], probes: Sequence[AgedProbe], resolve_services: Callable[[FlowQuery], FlowQuery]
+    flows: Iterable[FlowReport],
+    probes_by_host: Mapping[str, Sequence[AgedProbe]],
+    resolve_services: Callable[[FlowQuery], FlowQuery],
 ) -> list[FlowReport]:
-    """Replace each `ProbeID` by `Probe` if a router has sent that probe. Then merge the denials that are alike."""
+    """Replace each `ProbeID` by `Probe` unless the logs refute the claim. Then merge the denials that are alike."""
     probes_by_id: dict[tuple[str, int], list[AgedProbe]] = defaultdict(list)
-    for probe, age_s in probes:
+    logged_s = {host: max(age_s for _, age_s in probes) for host, probes in probes_by_host.items() if probes}
+    for probe, age_s in chain.from_iterable(probes_by_host.values()):
         probes_by_id[probe.protocol, probe.probe_id].append((probe, age_s))
     allowed = []
     denials: dict[tuple[object, ...], FlowReport] = {}
@@ -72,8 +79,10 @@ def mark_probes(
             allowed.append(reported)
             continue
         flow = reported.copy()
+        host = flow["From"]["NickName"]
+        is_before_log = "ProbeID" in flow and host != "" and flow["SecondsAgo"] > logged_s.get(host, -1)
         candidates = probes_by_id[flow["Protocol"].removesuffix("v6"), flow.pop("ProbeID", -1)]
-        if any(_is_denial_of(flow, probe, age_s, resolve_services) for probe, age_s in candidates):
+        if is_before_log or any(_is_denial_of(flow, probe, age_s, resolve_services) for probe, age_s in candidates):
             flow["Probe"] = True
         endpoints = (*flow["From"].values(), *flow["To"].values())
         key = (*endpoints, flow["Protocol"], flow["Port"], flow["Policy"], flow["Host"], "Probe" in flow)

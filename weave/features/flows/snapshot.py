@@ -49,6 +49,7 @@ def encode_flow_store(store: FlowStore) -> str:
             "flows": flows,
             "workloads": workloads,
             "names": names,
+            "truncated": store.truncated_at,
         }
     )
 
@@ -72,6 +73,7 @@ def decode_flow_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
             store.flows[key] = CountedFlow(
                 known[client], known[server], key, bool(is_served), float(last), array("Q", slots), names.get(index, ())
             )
+        store.truncated_at.update({owner: float(time) for owner, time in document.get("truncated", {}).items()})
         store.set_counter_baseline(
             {
                 name: {bytes.fromhex(key): int(total) for key, total in document["seen"].get(name, {}).items()}

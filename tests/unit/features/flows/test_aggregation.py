@@ -173,7 +173,19 @@ def test_flows_expire_after_an_hour_or_when_the_store_is_full(store: FlowStore) 
     many = {key(WEB, str(ip_address(0x0A300000 + number))): 1 for number in range(MAX_FLOWS)}
     store.add_counter_deltas({"opened4": many}, 3700)
     assert len(store.flows) == MAX_FLOWS
-    assert key(DB, WEB) not in store.flows
+    assert key(DB, WEB) in store.flows
+    assert store.truncated_at == {"web": 3700}
+
+
+def test_a_flow_that_the_kernel_has_missed_marks_its_client(store: FlowStore, ends: EndpointNameResolver) -> None:
+    for now in (10, 20):
+        store.add_counter_deltas({"missed4": {ip_address(WEB).packed: 7}}, now)
+    assert decode_flow_store(encode_flow_store(store), ends).truncated_at == {"web": 10}
+
+
+def test_each_host_resolves_a_workload_to_its_ips(ends: EndpointNameResolver) -> None:
+    publish(ends, [{**endpoint(name * 64, ip), "Labels": {"app": "shop"}} for name, ip in (("a", WEB), ("b", DB))])
+    assert [ends.find_workload_ips(word) for word in ("shop", "web", "", "other")] == [{WEB, DB}, None, None, None]
 
 
 def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNameResolver) -> None:

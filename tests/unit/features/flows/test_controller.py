@@ -7,6 +7,7 @@ from trio.testing import MockClock
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.fake_kernel import FakeKernel
 from weave.features.flows.controller import FlowController
+from weave.features.flows.probes import ProbeLog
 from weave.nft import managed
 from weave.nft.table import TableSchema
 
@@ -22,5 +23,5 @@ async def test_no_flows_deletes_the_table_of_the_previous_router(
     kernel = FakeKernel()
     kernel.actual = table
     monkeypatch.setattr(managed, "host_nftables", lambda: kernel)
-    await nursery.start(FlowController(make_service("me"), "h1", None, "weave.local", tuple).run)
+    await nursery.start(FlowController(make_service("me"), "h1", None, "weave.local", tuple, ProbeLog()).run)
     assert "".join(kernel.log).count("delete table bridge weave_flows") == deletions

@@ -11,7 +11,15 @@ from weave.api.flows import MAX_SINCE_S, FlowEndpointReport
 from weave.features.flows import history_file as files
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
-from weave.features.flows.history import FORMAT, MAX_PAIRS, FlowHistory, HistoryEntry, decode_history, encode_history
+from weave.features.flows.history import (
+    FORMAT,
+    MAX_PAIRS,
+    FlowHistory,
+    HistoryEntry,
+    WatchedWorkload,
+    decode_history,
+    encode_history,
+)
 from weave.features.flows.history_file import FlowHistoryFile, history_path
 from weave.model.protocols import IPPROTO_TCP
 
@@ -133,3 +141,31 @@ def test_a_disk_that_is_nearly_full_is_left_to_the_state_file(
 def test_projects_with_the_same_aliases_keep_their_own_flows_across_a_restart() -> None:
     flows = [flow({**end("web", name), "Workload": f"{name}/web"}, DAY_S) for name in ("blog", "wiki")]
     assert [*FlowHistory(decode_history(encode_history(flows))).flows.values()] == flows
+
+
+def peers(count: int) -> list[FlowEndpointReport]:
+    return [end(f"peer {number}", "", f"peer {number}") for number in range(count)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_inbound", [False, True])
+def test_a_busy_neighbour_erases_only_its_own_history(is_inbound: bool) -> None:
+    web, torrent = end("web"), end("torrent")
+    quiet = [HistoryEntry(web, server, "tcp", 443, 1) for server in peers(500)]
+    pairs = [(peer, torrent) if is_inbound else (torrent, peer) for peer in peers(33_000)]
+    history = FlowHistory(quiet)
+    history.flows |= {entry.key: entry for entry in (HistoryEntry(*pair, "udp", 6881, DAY_S) for pair in pairs)}
+    history.expire_flows(DAY_S)
+    history = FlowHistory(decode_history(encode_history(history.rows())))
+    assert (len(history.flows), names(history, DAY_S).count("web")) == (MAX_PAIRS, 500)
+    assert history.list_truncated(0) == {"to torrent" if is_inbound else "torrent"}
+    assert history.list_truncated(DAY_S + 1) == set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "truncated"), [(MAX_PAIRS - 2, set()), (MAX_PAIRS - 1, {"web"})])
+def test_a_history_without_quotas_opens_whole(count: int, truncated: set[str]) -> None:
+    rows = [HistoryEntry(end("torrent"), peer, "udp", 6881, DAY_S) for peer in peers(count)]
+    history = FlowHistory([WatchedWorkload("torrent", DAY_S), flow(end("web"), 1), *rows])
+    history.expire_flows(DAY_S)
+    assert (len(history.flows), history.list_truncated(0)) == (count + 1, truncated)

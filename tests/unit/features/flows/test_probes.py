@@ -1,14 +1,25 @@
-"""A denial counts as a probe of `weave check` only if a router has sent that probe."""
+"""A denial counts as a probe of `weave check` unless the log of the client's router refutes that."""
 
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from weave.api.flows import merge_flows
 from weave.api.text.flows import render_flows
 from weave.features.flows.aggregation import resolve_services
-from weave.features.flows.probes import MAX_LOGGED_PROBES, MAX_PROBES, AgedProbe, Probe, ProbeLog, mark_probes
+from weave.features.flows.probe_store import StoredProbeLog
+from weave.features.flows.probes import (
+    LOG_START,
+    MAX_LOGGED_PROBES,
+    MAX_PROBES,
+    AgedProbe,
+    Probe,
+    ProbeLog,
+    mark_probes,
+)
 
 WEB = {"Name": "web", "Address": "10.32.0.1", "NickName": "h1", "ContainerID": "c1"}
 DB = {"Name": "db", "Address": "10.40.0.1", "NickName": "h2", "ContainerID": "c2"}
@@ -23,8 +34,9 @@ def denial(**changes: object) -> Any:
     return {**flow, "Verdict": "denied", "Policy": "db (ingress)", "Host": "h2", **changes}
 
 
-def mark(flows: list[Any], *probes: AgedProbe) -> list[Any]:
-    return mark_probes(flows, probes, partial(resolve_services, services=[SERVICE], domain="weave.local"))
+def mark(flows: list[Any], *probes: AgedProbe, logged_s: float | None = 1000) -> list[Any]:
+    logs = {} if logged_s is None else {"h1": [(LOG_START, logged_s), *probes]}
+    return mark_probes(flows, logs, partial(resolve_services, services=[SERVICE], domain="weave.local"))
 
 
 @pytest.mark.parametrize(
@@ -72,4 +84,26 @@ def test_the_log_has_the_latest_unanswered_probes() -> None:
     log.add(FROM_HOST, 90)
     log.add(SENT, 90)
     log.discard(FROM_HOST)
-    assert log.list_recent(100, 30) == [(SENT, 10)]
+    assert log.list_recent(100, 30) == [
+        (SENT._replace(probe_id=2 * MAX_LOGGED_PROBES - MAX_PROBES + 1), 100),
+        (SENT, 10),
+    ]
+
+
+@pytest.mark.parametrize("logged_s", [None, 5], ids=["the router is down", "its host has rebooted"])
+def test_a_claim_that_no_log_covers_is_no_traffic(logged_s: float | None) -> None:
+    assert mark([denial(ProbeID=40_000), denial()], logged_s=logged_s) == [denial(Probe=True), denial()]
+
+
+def test_the_log_survives_a_restart(tmp_path: Path) -> None:
+    async def send() -> None:
+        log = StoredProbeLog(tmp_path / "weave.sock")
+        for probe in (SENT, FROM_HOST):
+            log.add(probe, trio.current_time())
+        log.discard(FROM_HOST)
+
+    async def restart() -> list[AgedProbe]:
+        return StoredProbeLog(tmp_path / "weave.sock").list_recent(trio.current_time(), 300)
+
+    trio.run(send)
+    assert [(probe, -0.1 < age_s < 60) for probe, age_s in trio.run(restart)] == [(LOG_START, True), (SENT, True)]

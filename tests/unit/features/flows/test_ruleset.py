@@ -2,12 +2,17 @@
 
 from ipaddress import ip_address
 
+import pytest
+
+from weave.features.flows.collector import READ_INTERVAL_S
 from weave.features.flows.ruleset import (
     HIGH_WATER,
+    LOW_WATER,
     FlowKey,
     build_flow_counter_table,
     decode_flow_key,
     read_counter_totals,
+    seconds_until_full,
     select_counters_to_evict,
 )
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
@@ -63,16 +68,26 @@ def test_each_datagram_from_outside_renews_its_flow() -> None:
     known = (
         build_flow_counter_table()
         .text_without_elements.partition("chain served_udp { \n")[2]
-        .partition("limit rate")[0]
+        .partition("update @served_quota")[0]
         .splitlines()
     )
     assert ["update @served" in rule for rule in known] == [True, True], "one rule for each version of IP"
 
 
-def test_only_a_crowded_set_gives_up_idle_elements() -> None:
-    many = {number.to_bytes(4) + KEY[4:]: 1 for number in range(HIGH_WATER + 1)}
-    busy = {**many, KEY: 2}
-    assert select_counters_to_evict({"opened4": {KEY: 1}}, {"opened4": {KEY: 1}}) == {}
-    assert select_counters_to_evict({"opened4": busy}, {"opened4": {KEY: 1, **dict(list(many.items())[:2])}}) == {
-        "opened4": list(many)[:2]
-    }
+@pytest.mark.parametrize("name", ["opened4", "served4"])
+def test_a_crowded_set_evicts_only_the_idle_elements_of_its_busiest_container(name: str) -> None:
+    def key(container: int, peer: int) -> bytes:
+        ends = [container.to_bytes(4), peer.to_bytes(4)]
+        return b"".join(ends if name == "opened4" else ends[::-1]) + KEY[8:]
+
+    quiet = {key(1, peer): 1 for peer in range(500)}
+    before = {key(2, peer): 1 for peer in range(HIGH_WATER)} | quiet
+    assert select_counters_to_evict({name: quiet}, {name: quiet}) == {}
+    evicted = select_counters_to_evict({name: before | {key(2, HIGH_WATER - 1): 2}}, {name: before})[name]
+    assert len(before) - len(evicted) == LOW_WATER
+    assert {*evicted}.isdisjoint({*quiet, key(2, HIGH_WATER - 1)})
+
+
+def test_a_set_at_its_high_water_mark_lasts_until_the_next_poll() -> None:
+    crowded = dict.fromkeys((number.to_bytes(4) for number in range(HIGH_WATER)), 1)
+    assert seconds_until_full({"opened4": crowded}) == pytest.approx(READ_INTERVAL_S, abs=2)
