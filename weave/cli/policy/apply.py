@@ -4,10 +4,12 @@ This command polls for denied connections. If the command is killed or hangs, th
 """
 
 import dataclasses
+import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import cast
 
 import click
@@ -57,6 +59,8 @@ from weave.errors import LocalError
 from weave.model.durations import parse_duration
 from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
 from weave.npc.explain.replay import flows_denied_by_change
+from weave.npc.explain.suggestion import SuggestedPolicy
+from weave.npc.explain.suggestion_yaml import policy_manifest
 from weave.npc.explain.unmatched import list_policies_without_subjects
 from weave.npc.policy.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
@@ -173,6 +177,18 @@ def apply(
     _print_policy_change_result(
         report, denied_flows, request.removed_objects, opened, enforcement, age_s, watch, as_json=as_json
     )
+
+
+def apply_allow_policy(policy: SuggestedPolicy, origin: PolicyOrigin) -> None:
+    """Add a policy to an origin. The policy denies nothing, so the watch is short."""
+    directory = find_policy_directory(fetch_npc_status(npc_socket_path())) if origin is PolicyOrigin.HOST else None
+    if directory is not None:
+        warn(f"{directory} applies only to this host; repeat the command on each host that has the denying file")
+    with TemporaryDirectory() as temporary:
+        file = Path(temporary, f"{policy.name}.json")
+        file.write_text(json.dumps(policy_manifest(policy), indent=2), encoding="utf-8")
+        click.get_current_context().invoke(apply, files=[file], watch="1s", policy_dir=directory)
+    click.echo(f"added the policy {policy.workload.namespace}/{policy.name}")
 
 
 def _plan_change(

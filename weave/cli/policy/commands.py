@@ -1,7 +1,7 @@
 """`weave policy`: explain network policy, and test changes before they are applied.
 
 The commands evaluate the policies of this host's running `weave-npc`, or the manifests in a directory
-(`--policy-dir`). Only `apply` and `rm` change anything.
+(`--policy-dir`). Only `apply`, `allow` and `rm` change anything.
 """
 
 import dataclasses
@@ -17,7 +17,7 @@ from weave.api.text.completion import reject_secondary_ips
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, fetch_secondary_interfaces, print_json, with_output_options
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
-from weave.cli.policy.apply import apply
+from weave.cli.policy.apply import apply, apply_allow_policy
 from weave.cli.policy.backends import (
     resolve_external_name,
     resolve_own_name,
@@ -33,14 +33,21 @@ from weave.cli.policy.manifests import (
     read_manifest_bytes,
     warn,
 )
-from weave.cli.policy.network_set import fetch_set_of_host_without_npc, refuse_oversized_files, warn_of_wiped_hosts
-from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
+from weave.cli.policy.network_set import (
+    fetch_running_snapshot,
+    fetch_set_of_host_without_npc,
+    refuse_oversized_files,
+    warn_of_wiped_hosts,
+)
+from weave.cli.policy.options import namespace_option, npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
 from weave.cli.policy.status import status_messages, status_without_npc
+from weave.errors import LocalError
 from weave.model.addresses import ip_address, split_destination
 from weave.npc.explain import allowed_requests, reachability
 from weave.npc.explain import connection as explain
+from weave.npc.explain.allow_connection import plan_allow_policies
 from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
 from weave.npc.policy.label_policies import has_internet_entry
 from weave.npc.policy.matching import PodConnection, PolicyIndex
@@ -114,6 +121,33 @@ def trace(
     for connection, verdict in zip(connections, loaded, strict=False):
         lines += _render_kernel_verdict(verdict, f" ({connection.destination.address})" if len(connections) > 1 else "")
     click.echo("\n".join(lines))
+
+
+@policy.command(
+    short_help="Allow one denied connection.", epilog="Example: weave policy allow shop/job shop/db tcp/5432"
+)
+@click.argument("source", metavar="FROM", shell_complete=completion.make_report_completer("endpoint_names"))
+@click.argument("destination", metavar="TO", shell_complete=completion.make_report_completer("endpoint_names"))
+@click.argument("port", metavar="PROTOCOL/PORT")
+@namespace_option
+def allow(source: str, destination: str, port: str, namespace: str) -> None:
+    """Add a policy that allows FROM to connect to one port of TO, and changes nothing else.
+
+    The rule covers all replicas of both workloads. It is stored beside the policy that denies the connection: in the
+    network's set, in Kubernetes, or in this host's policy directory. `weave policy ls` lists it.
+    """
+    cluster = fetch_running_snapshot(npc_socket_path())
+    connections = _resolve_connection_arguments(
+        PolicyIndex(cluster), source, destination, port, namespace, may_query_router=True
+    )
+    planned = dict.fromkeys(step for connection in connections for step in plan_allow_policies(cluster, connection))
+    if not planned:
+        raise LocalError(
+            "nothing was applied: no policy on this host denies the connection; if a policy file of another host "
+            "denies it, run the command there"
+        )
+    for origin, allowing in planned:
+        apply_allow_policy(allowing, origin)
 
 
 def _refuse_secondary_network_ips(source: str, destination: str) -> None:

@@ -57,6 +57,11 @@ class Workload:
     """The pods, sorted."""
 
     @property
+    def has_label(self) -> bool:
+        """Return whether the selector requires a label. Otherwise it also matches future pods without labels."""
+        return any(requirement.operator is Operator.IN for requirement in self.selector.requirements)
+
+    @property
     def display_name(self) -> str:
         """Return the workload's display name: the value of a label in its selector, or else its first pod's name.
 

@@ -43,10 +43,10 @@ class SuggestedRule:
     peer_workload: Workload | None
     cidr_blocks: tuple[str, ...]
     ports: Ports
-    peer_names: tuple[str, ...]
+    peer_names: tuple[str, ...] = ()
     """The display names of the peers."""
-    connection_count: int
-    seconds_since_last_connection: float
+    connection_count: int = 0
+    seconds_since_last_connection: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +58,7 @@ class SuggestedPolicy:
     ingress: tuple[SuggestedRule, ...]
     egress: tuple[SuggestedRule, ...]
     includes_dns_egress_rule: bool = True
+    directions: tuple[Direction, ...] = (Direction.INGRESS, Direction.EGRESS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +102,13 @@ def select_flows_to_allow(
     """Return the flows that policies should allow.
 
     These are the allowed flows plus the denied flows of the endpoints in `allow`, minus all flows of the endpoints in
-    `deny`.
+    `deny`. A probe of `weave check` is not traffic.
     """
     return [
         flow
         for flow in flows
         if (flow["Verdict"] == "allowed" or matches_client_or_server(flow, allow))
+        and not flow.get("Probe")
         and not matches_client_or_server(flow, deny)
     ]
 
@@ -262,9 +264,14 @@ def _workload_sort_key(workload: Workload) -> tuple[str, str, str]:
     return workload.namespace, workload.display_name, str(workload.pods[0])
 
 
+def policy_name_stem(workload: Workload) -> str:
+    """Return a workload's name in the form that a policy's name allows."""
+    return _NOT_IN_NAMES.sub("-", workload.display_name.lower())[:MAX_TITLE_CHARACTERS].strip("-") or "pods"
+
+
 def _choose_policy_name(workload: Workload, taken: dict[NamespacedName, Selector]) -> str:
     """Return a unique policy name for a workload. An existing policy with the same selector keeps its name."""
-    base = _NOT_IN_NAMES.sub("-", workload.display_name.lower())[:MAX_TITLE_CHARACTERS].strip("-") or "pods"
+    base = policy_name_stem(workload)
     for number in count(1):
         key = NamespacedName(workload.namespace, f"{base}-seen" + (f"-{number}" if number > 1 else ""))
         if taken.setdefault(key, workload.selector) == workload.selector:

@@ -26,17 +26,18 @@ MAX_NAMES = 3
 
 def suggestion_json(suggestion: PolicySuggestions) -> Manifest:
     """Return the policies as a List for `kubectl apply`."""
-    return {"apiVersion": "v1", "kind": "List", "items": [_policy_manifest(policy) for policy in suggestion.policies]}
+    return {"apiVersion": "v1", "kind": "List", "items": [policy_manifest(policy) for policy in suggestion.policies]}
 
 
-def _policy_manifest(policy: SuggestedPolicy) -> Manifest:
+def policy_manifest(policy: SuggestedPolicy) -> Manifest:
+    """Return a policy as a NetworkPolicy."""
     return {
         **_manifest_header(policy),
         "spec": {
             **_policy_spec(policy),
             **{
                 direction.value: [manifest for _, manifest in _rules_with_comments(policy, direction)]
-                for direction in PEERS
+                for direction in policy.directions
             },
         },
     }
@@ -51,7 +52,8 @@ def _manifest_header(policy: SuggestedPolicy) -> Manifest:
 
 
 def _policy_spec(policy: SuggestedPolicy) -> Manifest:
-    return {"podSelector": _selector_manifest(policy.workload.selector), "policyTypes": ["Ingress", "Egress"]}
+    types = [direction.value.capitalize() for direction in policy.directions]
+    return {"podSelector": _selector_manifest(policy.workload.selector), "policyTypes": types}
 
 
 def _rules_with_comments(policy: SuggestedPolicy, direction: Direction) -> Iterator[tuple[str, Manifest]]:
@@ -121,12 +123,12 @@ def suggestion_yaml(suggestion: PolicySuggestions, since: str) -> str:
 def _yaml_document(policy: SuggestedPolicy, since: str) -> Iterator[str]:
     yield "---"
     yield f"# What {_abbreviate_names([str(key) for key in policy.workload.pods])} did in the last {since}."
-    if not any(requirement.operator is Operator.IN for requirement in policy.workload.selector.requirements):
+    if not policy.workload.has_label:
         yield "# These pods have no distinguishing label, so they share this policy. Label them to separate them."
     yield from _yaml_lines(_manifest_header(policy))
     yield "spec:"
     yield from (f"  {line}" for line in _yaml_lines(_policy_spec(policy)))
-    for direction in PEERS:
+    for direction in policy.directions:
         rules = list(_rules_with_comments(policy, direction))
         yield f"  {direction.value}:{'' if rules else ' []'}"
         for comment, manifest in rules:

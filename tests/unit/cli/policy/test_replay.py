@@ -170,3 +170,35 @@ def test_a_label_that_is_too_long_fails_only_its_workload(
     done = run("policy", "suggest", "--labels", "--json", "--policy-dir", str(directory))
     assert [row["labels"] for row in json.loads(done.stdout)] == [{}, {"weave.egress": "a.example:80"}]
     assert (done.exit_code, "of scanner do not fit" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("host", "marks", "reason"), [("h1", {"Incomplete": True}, "more flows than"), ("h3", {}, "h3 is not reachable")]
+)
+def test_an_incomplete_history_gives_no_label(
+    router: FakeControl,
+    run: Run,
+    directory: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    host: str,
+    marks: dict[str, bool],
+    reason: str,
+) -> None:
+    torrent, web = end("10.40.0.7", "torrent", "id1", host), end("10.40.0.8", "web", "id2", "h1")
+    flows = [{**flow(torrent, end("11.0.0.2")), **marks}, flow(web, end("11.0.0.1"))]
+    monkeypatch.setattr("tests.unit.api.fake.FLOWS", flows)
+    words = "policy", "suggest", "--labels", "--json", "--policy-dir", str(directory)
+    done = run(*words)
+    assert [row["workload"] for row in json.loads(done.stdout)] == ["web"]
+    assert (done.exit_code, "no label for torrent" in done.stderr, reason in done.stderr) == (1, True, True)
+    assert run(*words, "--for", "web").exit_code == 0
+
+
+def test_a_probe_is_never_allowed(
+    router: FakeControl, run: Run, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, db = end("198.51.100.7"), end("10.32.0.9", "shop/db", "c0ffee", "h1")
+    flows = [flow(client, db, 5432, verdict="denied"), {**flow(client, db, 9187, verdict="denied"), "Probe": True}]
+    monkeypatch.setattr("tests.unit.api.fake.FLOWS", flows)
+    suggestion = run("policy", "suggest", "--allow", "198.51.100.7", "--policy-dir", str(directory)).stdout
+    assert ("5432" in suggestion, "9187" in suggestion) == (True, False)
