@@ -17,16 +17,19 @@ import trio
 
 from weave.api.check import FindingReport
 from weave.api.codes import advised_router_option
-from weave.api.flows import FlowQuery, FlowReport, FlowsReport
+from weave.api.flows import FlowQuery, FlowReport, FlowsReport, quota_owner_of_flow
 from weave.api.workloads import workload_of_flow_endpoint
 from weave.config.advice import config_command_hint
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
+from weave.model.quota import order_by_quota
 from weave.page.overview import OverviewRenderer
 from weave.page.source import PageSource
 
 MAX_FLOWS = 2000
 """The maximum number of flows in a `flows` event. Denied flows are listed first."""
+CHECK_INTERVAL_S = 15.0
+"""A check sends a request to each site, which applications log. A change of a host's state starts a check at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,7 @@ class WebUiSection:
 
     read_data: Callable[[], Awaitable[SectionData]]
     refresh_interval_s: float
+    is_outdated: Callable[[], bool] = lambda: False
     data: SectionData = field(default_factory=lambda: SectionData(""))
     last_read_at: float = float("-inf")
     lock: trio.Lock = field(default_factory=trio.Lock)
@@ -52,7 +56,7 @@ class WebUiSection:
     async def latest_data(self) -> SectionData:
         """Return the cached data; refresh the data first if it is older than the refresh interval."""
         async with self.lock:
-            if trio.current_time() >= self.last_read_at + self.refresh_interval_s:
+            if self.is_outdated() or trio.current_time() >= self.last_read_at + self.refresh_interval_s:
                 try:
                     self.data = await self.read_data()
                 except WeaveError as exc:
@@ -75,7 +79,7 @@ def build_web_ui_sections(router: PageSource) -> Mapping[str, WebUiSection]:
             to_json(
                 {
                     **flows_report,
-                    "Flows": rows[:MAX_FLOWS],
+                    "Flows": order_by_quota(rows, quota_owner_of_flow)[:MAX_FLOWS],
                     "LeftOut": flows_report["LeftOut"] + max(0, len(rows) - MAX_FLOWS),
                 }
             )
@@ -84,18 +88,32 @@ def build_web_ui_sections(router: PageSource) -> Mapping[str, WebUiSection]:
     async def pairs() -> SectionData:
         return SectionData(to_json(to_compact_flows_report(await router.flows_report(FlowQuery()), overview)))
 
+    checked_generation = 0
+
     async def check() -> SectionData:
+        nonlocal checked_generation
+        await report()
+        checked_generation = overview.host_generation
         check_report = await router.check_network()
-        findings = [_add_config_hint(finding) for finding in check_report["Findings"]]
+        await report()
+        if checked_generation != overview.host_generation:
+            return SectionData("{}")
         return SectionData(
-            to_json({"Verdict": check_report["Verdict"], "Findings": findings, "Summary": check_report["Summary"]})
+            to_json(
+                {
+                    "Verdict": check_report["Verdict"],
+                    "Findings": [_add_config_hint(finding) for finding in check_report["Findings"]],
+                    "Summary": check_report["Summary"],
+                    "HostGeneration": checked_generation,
+                }
+            )
         )
 
     return {
         "report": WebUiSection(report, 1.0),
         "flows": WebUiSection(flows, 1.5),
         "pairs": WebUiSection(pairs, 1.5),
-        "check": WebUiSection(check, 10.0),
+        "check": WebUiSection(check, CHECK_INTERVAL_S, lambda: checked_generation != overview.host_generation),
     }
 
 

@@ -29,6 +29,9 @@ class OverviewRenderer:
         """The workload of each container IP in the latest report."""
         self.listed_container_ips: Collection[str] = ()
         """The IPs of the containers in the latest overview."""
+        self.host_generation = 0
+        """Counts the changes of the hosts' states. The web UI shows a check only beside the hosts that it has seen."""
+        self._host_states: object = None
         self._to_json = to_json
         self._endpoints: Sequence[EndpointReport] | None = None
         self._dns_records: Sequence[DnsRecordReport] | None = None
@@ -70,8 +73,12 @@ class OverviewRenderer:
             for row in host_rows(report, self._container_count_by_peer)
         ]
         self._update_down_since(_down_since_by_host(report, now))
-        rest = {**_summarise_report(report), "DownSince": self._down_since_by_host}
-        steady = self._containers_and_dns_json, rest, [(row["Name"], row["State"]) for row in hosts]
+        summary = _summarise_report(report)
+        host_states = [(row["Name"], row["State"]) for row in hosts], summary["Unreachable"], summary["Drained"]
+        self.host_generation += host_states != self._host_states
+        self._host_states = host_states
+        rest = {**summary, "DownSince": self._down_since_by_host, "HostGeneration": self.host_generation}
+        steady = self._containers_and_dns_json, rest
         hosts_text = self._to_json(hosts)
         if steady != self._overview_cache_key:
             self._overview_cache_key = steady
@@ -92,6 +99,7 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
     return {
         "Host": report["Router"]["NickName"],
         "Version": report["Version"],
+        "Domain": "" if report["DNS"] is None else report["DNS"]["Domain"].rstrip("."),
         "Unreachable": unreachable_hosts(parse_status({**report, "Endpoints": [], "DNS": None})),
         "Drained": report.get("Drained", []),
         "Ranges": [

@@ -1,5 +1,6 @@
 """The application of `weave lab up --example` on two hosts, as the web UI of a real router shows it."""
 
+import json
 import signal
 import subprocess
 import sys
@@ -62,6 +63,16 @@ def test_the_details_list_policies_and_check_a_path(net: World, page: Page) -> N
     page.shows("Denied", "#details [aria-label=Ports]")
     # On an overloaded machine, weave-npc can miss the deadline of one check.
     net.until(check, lambda text: "ingress is denied" in text, "the check does not name the policy", 120)
+
+
+def test_allow_adds_its_rule_beside_a_policy_file(net: World, page: Page) -> None:
+    page.go(select="workload:report", to="workload:db")
+    page.shows("Allow this connection")
+    assert "added the policy default/db-ingress-5432-" in net.weave(
+        "h1", *page.texts("[aria-label=Commands] code")[1].split()[1:]
+    )
+    for client in ("report-1", "api-1"):
+        assert json.loads(net.weave("h1", "policy", "trace", client, "db-1", "tcp/5432", "--json"))["allowed"]
 
 
 def test_the_tables_match_the_report(net: World, page: Page) -> None:

@@ -232,10 +232,16 @@ class Network(FakeControl):
             paths=[
                 {
                     "Trace": {"To": {"Address": destination}},
-                    "Packets": [{"Flow": port, "Sent": 3, "Answered": 0, "Hops": hops}],
+                    "Packets": [probes(port, 0, "the packets were lost on h2", hops)],
                 }
             ],
         )
+
+
+def probes(flow: str, answered: int, text: str, hops: Sequence[Row] = ()) -> Row:
+    """Return the result of three probes."""
+    verdict = {"State": "ok" if answered else "broken", "Text": f"{flow}: {text}"}
+    return {"Flow": flow, "Sent": 3, "Answered": answered, "Hops": list(hops), "Verdict": verdict}
 
 
 def external(address: str) -> Row:

@@ -1,12 +1,15 @@
 """The web UI in headless Chromium, with generated networks."""
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
+import trio
 
 from tests.lab.browser import Page, browser
-from tests.unit.page.networks import NETWORKS, Network, crowded, denied, healthy, served
+from tests.unit.diagnosis.builders import check_report, finding
+from tests.unit.page.networks import NETWORKS, Network, crowded, denied, healthy, probes, served
 
 pytestmark = pytest.mark.needs("chromium")
 MARKUP = "<img/src=x/onerror=document.title=666>"
@@ -112,7 +115,8 @@ def test_the_overview_does_not_hide_a_new_service_without_backends_or_the_source
         }
     )
     with showing(page, net):
-        assert page.texts(".headline > *") == ["1 service down", "No backend of payments is up."]
+        assert page.texts(".headline h2") == ["The network is healthy"], "as `weave check` says for the first 30 s"
+        assert page.texts(".tile .badge.quiet") == ["1 down"]
         assert page.texts(".host .hint")[1:] == [
             "Not encrypted · vxlan · control connection RTT 12\xa0ms",
             "Encrypted · vxlan+wireguard · RTT 0.6\xa0ms",
@@ -274,7 +278,7 @@ def test_the_details_show_policies_commands_and_where_probes_stopped(page):
         page.shows("cron → db", "#details-title")
         assert page.texts("#details .command code") == [
             f"weave policy trace {client} {server} tcp/5432",
-            f"weave policy suggest --for {server} --allow {client} > new.yaml\nweave policy apply new.yaml",
+            f"weave policy allow {client} {server} tcp/5432",
         ]
         page.click("button", "Run check")
         page.shows("0 of 3 probes answered")
@@ -337,6 +341,7 @@ def test_the_page_asks_for_the_token_and_reports_a_lost_router(page):
             page.shows(result)
     page.shows("The data below is stale")
     assert page.texts("#verdict") == ["Disconnected"]
+    assert page.run("document.body.innerText").count("the router does not answer. Run weave check on its host") == 1
 
 
 def test_the_token_leaves_the_url_also_if_it_is_pasted_into_an_open_page(page):
@@ -346,3 +351,110 @@ def test_the_token_leaves_the_url_also_if_it_is_pasted_into_an_open_page(page):
         page.run(f"location.href = '{url}'")
         page.shows("The network is healthy")
         assert page.run("location.hash") == ""
+
+
+def check_path(page: Page, net: Network, findings, packets) -> str:
+    """Run a check from cron to db that has this result, and return its text."""
+
+    async def check(source, destination, port, *, repair=True):
+        paths = [{"Trace": {"To": {"Address": destination}}, "Packets": packets}]
+        return check_report(findings, hosts=["h1"], summary="cron and db", paths=paths)
+
+    net.check = check
+    page.go(select="workload:cron", to="workload:db")
+    page.click("button", "Run check")
+    page.until("document.querySelector('#check-result .badge')")
+    return page.texts("#check-result")[0]
+
+
+def type_into(page: Page, selector: str, text: str) -> None:
+    field = f"document.querySelector('{selector}')"
+    page.run(f"{field}.value = '{text}'; {field}.dispatchEvent(new Event('input'))")
+
+
+def test_a_passed_check_shows_no_failed_ping(page):
+    lost = [{"Host": "h1", "Place": "veth", "There": 0, "Back": 0}]
+    with showing(page, net := denied()):
+        text = check_path(page, net, [], [probes("tcp/5432", 3, "reached db"), probes("icmp", 0, "lost", lost)])
+        assert (text.startswith("Passed"), "3 of 3 probes answered" in text) == (True, True)
+        assert ("icmp" in text, page.texts("#check-result .bad")) == (False, [])
+
+
+def test_a_check_shows_the_result_of_each_port(page):
+    packets = [probes("tcp/80", 3, "db refused the connections"), probes("tcp/9187", 0, "lost on h2")]
+    with showing(page, net := denied()):
+        text = check_path(page, net, [finding("broken", "policy", "h2", "denied")], packets)
+        assert all(row["Verdict"]["Text"] in text for row in packets)
+
+
+def test_a_check_that_sent_no_probe_is_not_checked(page):
+    with showing(page, net := denied()):
+        text = check_path(page, net, [finding("doubt", "router", "h1", "the router does not answer")], [])
+        assert text.startswith("Not checked")
+
+
+def test_a_result_disappears_with_its_input(page):
+    with showing(page, net := denied()):
+        for field in ("from", "to", "port"):
+            check_path(page, net, [], [])
+            type_into(page, f"[name={field}]", "db-1")
+            assert page.texts("#check-result .badge") == []
+        check_path(page, net, [], [])
+        page.go()
+        page.go(select="workload:cron", to="workload:db")
+        assert page.texts("#check-result .badge") == []
+
+
+def test_a_check_is_never_shown_beside_newer_hosts(page):
+    net, may_finish = healthy(), threading.Event()
+    check = net.check
+
+    async def slow_check(*arguments):
+        await trio.to_thread.run_sync(may_finish.wait, abandon_on_cancel=True)
+        return await check(*arguments)
+
+    with showing(page, net):
+        net.check = slow_check
+        net.fail("h3")
+        try:
+            page.shows("Down", ".hosts")
+            assert page.texts(".headline > *") == ["Checking all hosts…", "Host h3 is not reachable from h1."]
+        finally:
+            may_finish.set()
+        page.shows("1 problem")
+
+
+def test_containers_are_found_on_the_overview_and_by_their_dns_names(page):
+    with showing(page, net := denied()):
+        type_into(page, "#search", "db")
+        assert {"db-1", "db-2"} <= {row[0] for row in page.cells()}
+        assert "No host" not in page.texts("#view")[0]
+        page.go(view="containers", q="db-1.weave.local")
+        assert [row[0] for row in page.cells()] == ["db-1"]
+        page.go(select="workload:cron", to="workload:db")
+        type_into(page, "[name=to]", "db-1.weave.local")
+        page.click("button", "Run check")
+        page.shows("probes answered")
+        assert net.checks[0][1] == net.ends["db-1"]["Address"]
+
+
+@pytest.mark.parametrize("modifiers", [0, 8], ids=["Tab", "Shift+Tab"])
+def test_on_a_phone_the_focus_stays_in_the_panel(page, modifiers):
+    with showing(page, denied()):
+        page.screen(390, 844)
+        page.go(select="workload:cron", to="workload:db")
+        visited = set()
+        for _ in range(15):
+            page.call("Input.dispatchKeyEvent", type="keyDown", key="Tab", windowsVirtualKeyCode=9, modifiers=modifiers)
+            assert page.run("details.contains(document.activeElement)")
+            visited.add(page.run("document.activeElement.outerHTML"))
+        assert len(visited) == len(page.texts("#details :is(a, button, input)"))
+
+
+def test_a_denial_by_a_label_names_the_label_instead_of_a_command(page):
+    net = Network(1)
+    net.connect(net.add("job", 1), net.add("db", 1), 5432, policy="shop/label:db (ingress)")
+    with showing(page, net):
+        page.go(select="workload:job", to="workload:db")
+        page.shows("add job-1 and tcp/5432 to the label weave.allow of db-1")
+        assert len(page.texts(".command")) == 1

@@ -76,7 +76,12 @@ async def test_events_hold_the_whole_network(tmp_path):
             ("h1", "c1", ["10.32.0.9", "10.32.0.10"]),
         ]
         assert [flow["Verdict"] for flow in events["flows"]["Flows"]] == ["denied", "allowed"]
-        assert events["check"] == {"Verdict": {"State": "ok", "Text": "2 hosts"}, "Findings": [], "Summary": "2 hosts"}
+        assert events["check"] == {
+            "Verdict": {"State": "ok", "Text": "2 hosts"},
+            "Findings": [],
+            "Summary": "2 hosts",
+            "HostGeneration": events["report"]["HostGeneration"],
+        }
 
 
 async def test_a_proxy_passes_events_on_at_once(tmp_path):

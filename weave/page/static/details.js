@@ -131,7 +131,6 @@ function selectionDetails(key, report) {
 function containerFacts(end) {
   if (!end?.container) return hint("This container is no longer attached to the network.");
   const { Addresses, Project, Network, ID, Labels } = end.container;
-  const names = data.report?.Names.filter((row) => Addresses.includes(row.Address)).map((row) => row.Name);
   const labels = Object.entries(Labels).map((label) => h("li", {}, label.join("=")));
   return facts([
     ["Addresses", Addresses.join(", ")],
@@ -139,7 +138,7 @@ function containerFacts(end) {
     ["Workload", link(end.group)],
     ["Project", Project],
     ["Network", Network],
-    ["DNS names", [...new Set(names)].join(", ")],
+    ["DNS names", [...new Set(end.dnsNames)].join(", ")],
     ["ID", /^[0-9a-f]{64}$/.test(ID) ? ID.slice(0, 12) : ID],
     ["Labels", labels.length > 0 && h("ul", { class: "chips" }, labels)],
   ]);
@@ -239,25 +238,36 @@ function pairDetails(client, server) {
 }
 
 /** Return the commands that explain, allow or deny a connection. They contain IPs, because names could be shell code. @param {Connection} connection */
-function commandsSection({ from, to, clientIP, serverIP, port, denied, policy }) {
+function commandsSection({ from, to, clientIP, serverIP, port, portNumber, denied, policy }) {
   const isContainer = (/** @type {End} */ end) => end.key.startsWith("container:");
   const ends = `${clientIP} ${serverIP} ${port}`;
   // Clients choose the path of an HTTP request, so a path is included only if it is safe in a shell.
   const request = / \((?:in|e)gress\):( [A-Z]+ [\w/.~-]+)$/.exec(policy)?.[1] ?? "";
   const isClientsPolicy = denied ? policy.includes(" (egress)") : !isContainer(to);
   const [subject, peer] = isClientsPolicy ? [clientIP, serverIP] : [serverIP, clientIP];
-  const option = `--${denied ? "allow" : "deny"} ${peer}`;
-  // A suggested policy opens a whole port, so it does not fit a denied HTTP request.
-  const canSuggest = isContainer(isClientsPolicy ? from : to) && !policy.includes("gress): ");
-  return section(
-    "Commands",
+  const explain = [
     hint(`Explain ${from.name} → ${to.name}:`),
     command(denied ? `weave policy trace ${ends}${request}` : `weave check ${ends}`),
-    canSuggest && [
-      hint(denied ? "Allow this connection:" : "Deny this connection, and keep the other connections in use:"),
-      command(
-        `weave policy suggest --for ${subject} ${option} > new.yaml\nweave policy apply new.yaml${denied ? "" : ` ${option}`}`,
-      ),
-    ],
-  );
+  ];
+  // A policy for one connection opens a whole port, so it does not fit a denied HTTP request.
+  if (!isContainer(isClientsPolicy ? from : to) || !portNumber || policy.includes("gress): "))
+    return section("Commands", explain);
+  const owner = isClientsPolicy ? from : to;
+  if (denied && policy.includes("/label:")) {
+    const [other, label] = isClientsPolicy ? [to, "weave.egress"] : [from, "weave.allow"];
+    const advice = `To allow this connection, add ${other.name} and ${port} to the label ${label} of ${owner.name}.`;
+    return section("Commands", explain, hint(advice));
+  }
+  const change = denied
+    ? [
+        hint(`Allow this connection on ${port}, for all replicas of both ends. On ${owner.host}, run:`),
+        command(`weave policy allow ${ends}`),
+      ]
+    : [
+        hint(`Deny this connection, and limit ${owner.name} to its other recorded connections, in both directions:`),
+        command(
+          `weave policy suggest --for ${subject} --deny ${peer} > new.yaml\nweave policy apply new.yaml --deny ${peer}`,
+        ),
+      ];
+  return section("Commands", explain, change);
 }

@@ -5,6 +5,7 @@ import { byId, h, render } from "./dom.js";
 import { mapView } from "./map.js";
 import { data, receive } from "./model.js";
 import { networkVerdict, overviewView } from "./overview.js";
+import { discardCheck } from "./probe.js";
 import { navigate, param, viewHref } from "./route.js";
 import { follow } from "./router.js";
 import { connectionsView, containersView, namesView, servicesView, sitesView } from "./tables.js";
@@ -31,7 +32,7 @@ let opener = null;
 function draw() {
   const { report, failure } = data;
   const view = VIEWS.find(({ name }) => name === param("view")) ?? OVERVIEW;
-  const [tone, verdict, explanation] = networkVerdict();
+  const [tone, verdict] = networkVerdict();
   document.title = report ? `weave on ${report.Host}` : "weave";
   document.body.classList.toggle("stale", Boolean(failure));
   if (search.value !== param("q")) search.value = param("q");
@@ -39,16 +40,19 @@ function draw() {
   render(byId("verdict"), h("a", { href: viewHref("") }, badge(tone, verdict)));
   render(
     byId("failure"),
-    Boolean(failure) && byId("login").hidden && [prose(explanation), report && " The data below is stale."],
+    Boolean(failure) &&
+      byId("login").hidden && [prose(`No updates: ${failure}.`), report && " The data below is stale."],
   );
   render(
     byId("tabs"),
     VIEWS.map((each) => h("a", { href: viewHref(each.name), "aria-current": each === view && "page" }, each.title)),
   );
   panel.hidden = !(report && param("select")); // first, because the map fits the remaining width
+  const selected = panel.hidden ? "" : `${param("select")} ${param("to")}`;
+  if (selected !== selection) discardCheck();
   render(byId("view"), report && h("div", { key: view.name }, view.draw(report)));
   render(panel, report && !panel.hidden && detailsPanel(report));
-  moveFocus(panel.hidden ? "" : `${param("select")} ${param("to")}`);
+  moveFocus(selected);
 }
 
 /** Move the focus into the panel when the selection changes, and back when the panel closes. @param {string} selected */
@@ -61,6 +65,15 @@ function moveFocus(selected) {
   else if (opener instanceof HTMLElement) opener.focus({ preventScroll: true });
   for (const node of document.querySelectorAll(".node.selected"))
     node.scrollIntoView({ block: "nearest", inline: "nearest" });
+}
+
+/** Wrap Tab around in the panel while the panel covers the page. @param {KeyboardEvent} event */
+function keepFocusInPanel(event) {
+  if (panel.hidden || getComputedStyle(panel).position !== "fixed") return;
+  const controls = /** @type {HTMLElement[]} */ ([...panel.querySelectorAll("a[href], button, input")]);
+  const index = controls.indexOf(/** @type {HTMLElement} */ (document.activeElement));
+  event.preventDefault();
+  controls.at(event.shiftKey ? Math.max(index, 0) - 1 : (index + 1) % controls.length)?.focus();
 }
 
 /** Draw once for all the events of one frame. A hidden tab does not draw. */
@@ -110,6 +123,7 @@ byId("login").onsubmit = (event) => {
 search.oninput = () => navigate({ q: search.value, page: "" });
 addEventListener("keydown", (event) => {
   if (event.key === "Escape" && param("select")) navigate({ select: "", to: "" });
+  if (event.key === "Tab") keepFocusInPanel(event);
   if (event.key === "/" && !(event.target instanceof HTMLInputElement)) {
     event.preventDefault();
     search.focus();

@@ -45,12 +45,22 @@ function index(report) {
     if (!data.workloads.get(group)?.push(end)) data.workloads.set(group, [end]);
     return end;
   });
+  for (const { Name, Address } of report.Names) {
+    const end = data.addresses.get(Address);
+    if (end) end.dnsNames = [...(end.dnsNames ?? []), Name];
+  }
   for (const { Name, Addresses, ExternalIPs, Backends } of report.Services) {
     for (const { Address } of Backends) {
       const end = data.addresses.get(Address);
-      if (end) end.services = [end.services, Name, ...Addresses, ...ExternalIPs].join(" ");
+      if (end) end.services = [end.services, `${Name}.${report.Domain}`, ...Addresses, ...ExternalIPs].join(" ");
     }
   }
+}
+
+/** Return the latest check, unless a host has changed its state since. @returns {CheckReport} */
+export function currentCheck() {
+  const check = data.check ?? {};
+  return check.Error || check.HostGeneration === data.report?.HostGeneration ? check : {};
 }
 
 /** Return the connections of the last 5 minutes, without the probes of `weave check`. */
@@ -137,7 +147,10 @@ export function belongsTo(key) {
 export function textOf(end) {
   const { Addresses = [end.address], ID = "", Network = "", Labels = {} } = end.container ?? {};
   end.text ??= [end.name, parseKey(end.group)[1], end.host, ...Addresses, ID.slice(0, 12), Network, end.services]
-    .concat(Object.entries(Labels).map((label) => label.join("=")))
+    .concat(
+      end.dnsNames ?? [],
+      Object.entries(Labels).map((label) => label.join("=")),
+    )
     .join(" ")
     .toLowerCase();
   return end.text;

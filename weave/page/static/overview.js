@@ -2,9 +2,10 @@
 
 import { h } from "./dom.js";
 import { byName, moment, number, plural } from "./format.js";
-import { connections, data, hostState, hosts, serviceState, summarise } from "./model.js";
-import { href, searched, viewHref } from "./route.js";
+import { connections, currentCheck, data, hostState, hosts, serviceState, summarise, textOf } from "./model.js";
+import { href, param, searched, viewHref } from "./route.js";
 import { plainTable } from "./table.js";
+import { containersView } from "./tables.js";
 import { badge, finding, hint, pairLink, rootCauses, section } from "./widgets.js";
 
 const MAX_DENIALS = 4;
@@ -12,24 +13,18 @@ const MAX_FINDINGS = 50;
 
 /** Return the state of the network as a tone, a few words and an explanation. @returns {[Tone, string, string]} */
 export function networkVerdict() {
-  if (data.failure) return ["bad", "Disconnected", `No updates from the router: ${data.failure}.`];
+  if (data.failure) return ["bad", "Disconnected", ""];
   if (!data.report) return ["quiet", "Connecting…", ""];
-  const { Verdict, Findings = [], Summary = "", Error: error } = data.check ?? {};
-  const count = (/** @type {string} */ state) => rootCauses(Findings).filter((found) => found.State === state).length;
+  const { Verdict, Findings = [], Summary = "", Error: error } = currentCheck();
   const down = data.report.Unreachable;
   const who = down.length === 1 ? `Host ${down[0]} is` : `${down.length} hosts are`;
   const outage = down.length ? `${who} not reachable from ${data.report.Host}.` : "";
-  if (count("broken")) return ["bad", plural(count("broken"), "problem"), outage];
-  // The report is newer than the check, which runs every 10 s.
-  if (outage) return ["bad", `${plural(down.length, "host")} down`, `${outage} Checking the cause…`];
   if (error) return ["warn", "Check failed", error];
-  if (!Verdict) return ["quiet", "Checking all hosts…", ""];
-  if (count("doubt")) return ["warn", plural(count("doubt"), "warning"), ""];
-  // The check allows a service 30 s to get its first backend, but the service already refuses connections.
-  const failing = data.report.Services.filter((service) => !service.Up);
-  if (failing[0])
-    return ["warn", `${plural(failing.length, "service")} down`, `No backend of ${failing[0].Name} is up.`];
-  return Verdict.State === "ok" ? ["ok", "Healthy", `Checked ${Summary}.`] : ["warn", "Check incomplete", Verdict.Text];
+  if (!Verdict) return ["quiet", "Checking all hosts…", outage];
+  if (Verdict.State === "ok") return ["ok", "Healthy", `Checked ${Summary}. ${outage}`.trim()];
+  const count = rootCauses(Findings).filter((found) => found.State === Verdict.State).length;
+  if (Verdict.State === "broken") return ["bad", plural(count, "problem"), outage];
+  return count ? ["warn", plural(count, "warning"), outage] : ["warn", "Check incomplete", Verdict.Text];
 }
 
 /** @param {RouterReport} report */
@@ -38,9 +33,10 @@ export function overviewView(report) {
   const denied = connections().filter((row) => row.denied);
   const denials = summarise(denied, (end) => end.group);
   // The list of denied connections replaces the check's note about them.
-  const findings = rootCauses(data.check?.Findings ?? []).filter(
+  const findings = rootCauses(currentCheck().Findings ?? []).filter(
     (found) => !(found.Subject === "policy" && found.State === "note"),
   );
+  const hasContainers = Boolean(param("q")) && searched(data.containers, textOf).length > 0;
   const heading = title === "Healthy" ? "The network is healthy" : title;
   return [
     h(
@@ -52,7 +48,8 @@ export function overviewView(report) {
     ),
     denials.length > 0 && deniedSection(denials),
     totals(report, denied.length),
-    hostsSection(report),
+    hasContainers && section("Containers", containersView(report)),
+    hostsSection(report, hasContainers),
     report.Ranges.length > 0 && rangesSection(report),
   ];
 }
@@ -80,8 +77,10 @@ function totals(report, denials) {
   const down = states.filter(([tone]) => tone === "bad").length;
   const count = (/** @type {Tone} */ tone) =>
     report.Services.filter((service) => serviceState(service)[0] === tone).length;
+  // The check decides what is a fault. It accepts a drained host, and a service that is starting.
+  const downTone = currentCheck().Verdict?.State === "ok" ? "quiet" : "bad";
   const serviceNote = [
-    count("bad") > 0 && badge("bad", `${count("bad")} down`),
+    count("bad") > 0 && badge(downTone, `${count("bad")} down`),
     count("warn") > 0 && badge("warn", `${count("warn")} degraded`),
   ].find(Boolean);
   const tile = (
@@ -100,7 +99,7 @@ function totals(report, denials) {
   return h(
     "div",
     { key: "totals", class: "tiles" },
-    tile("", "Hosts", states.length, down ? badge("bad", `${down} down`) : "all up"),
+    tile("", "Hosts", states.length, down ? badge(downTone, `${down} down`) : "all up"),
     tile("containers", "Containers", report.ContainersInAll, `in ${plural(data.workloads.size, "workload")}`),
     tile("services", "Services", report.Services.length, serviceNote ?? (report.Services.length > 0 && "all up")),
     tile(
@@ -112,15 +111,16 @@ function totals(report, denials) {
   );
 }
 
-/** @param {RouterReport} report */
-function hostsSection(report) {
+/** @param {RouterReport} report @param {boolean} hasOtherMatches */
+function hostsSection(report, hasOtherMatches) {
   const order = (/** @type {Host} */ host) => `${hostState(host)[0] === "bad" ? "a" : "b"} ${host.Name}`;
   const shown = byName(
     searched(hosts(), (host) => `${host.Name} ${host.Address} ${host.Path}`),
     order,
   );
   const cards = shown.map((host) => hostCard(host, report));
-  return section("Hosts", cards.length ? h("ul", { class: "hosts" }, cards) : hint("No host matches the search."));
+  if (cards.length) return section("Hosts", h("ul", { class: "hosts" }, cards));
+  return !hasOtherMatches && hint("No host or container matches the search.");
 }
 
 /** Describe the link from the local host to a host. @param {Host} host */

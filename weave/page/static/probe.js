@@ -30,7 +30,15 @@ function candidates() {
 
 /** Return the IP for a name. The router accepts only IPs. @param {string} text */
 function addressOf(text) {
-  return candidates().find(({ name }) => name.toLowerCase() === text.toLowerCase())?.address ?? text;
+  const wanted = text.toLowerCase().replace(/\.$/, "");
+  const records = (data.report?.Names ?? []).map(({ Name, Address }) => ({ name: Name, address: Address }));
+  const unqualified = (/** @type {string} */ name) => name.toLowerCase().replace(`.${data.report?.Domain}`, "");
+  return [...candidates(), ...records].find(({ name }) => unqualified(name) === unqualified(wanted))?.address ?? text;
+}
+
+/** Forget the result and the pending check, because the panel closes or shows another selection. */
+export function discardCheck() {
+  check = { ...check, selection: "" };
 }
 
 /** Return the name of an end if the name is unambiguous, otherwise its IP. @param {{name: string, address: string} | undefined} end */
@@ -81,10 +89,11 @@ export function checkSection(selection, client, server, port) {
   }
   const oninput = (/** @type {Event} */ event) => {
     typed = /** @type {HTMLInputElement} */ (event.target).value.toLowerCase();
+    check = { ...check, isRunning: false, result: null };
     redraw();
   };
-  const input = { autocomplete: "off", spellcheck: "false", autocapitalize: "off" };
-  const end = { ...input, required: true, list: "ends", oninput };
+  const input = { autocomplete: "off", spellcheck: "false", autocapitalize: "off", oninput };
+  const end = { ...input, required: true, list: "ends" };
   const suggestions = candidates()
     .filter(({ name }) => name.toLowerCase().includes(typed))
     .slice(0, MAX_SUGGESTIONS);
@@ -122,11 +131,14 @@ export function checkSection(selection, client, server, port) {
 function result({ Verdict, Findings = [], Paths = [], Error: error = "" }) {
   if (!Verdict) return h("p", { class: "cause" }, badge("warn", "Not checked"), " ", prose(error));
   const probes = Paths.flatMap(({ Trace, Packets }) => {
-    const lost = Packets.find((each) => each.Answered < each.Sent) ?? Packets[0];
-    return lost ? hops(Trace.To.Address, lost) : [];
+    // Policies and firewalls often block ping, so its result matters only if no port was probed.
+    const ports = Packets.filter((each) => each.Flow !== "icmp");
+    return (ports.length ? ports : Packets).map((each) => hops(Trace.To.Address, each));
   });
+  const isUntested = Verdict.State === "doubt" && !Paths.some(({ Packets }) => Packets.some((each) => each.Sent));
+  const outcome = isUntested ? badge("warn", "Not checked") : badge(...OUTCOMES[Verdict.State]);
   return [
-    h("p", { class: "cause" }, badge(...OUTCOMES[Verdict.State]), " ", prose(withNames(Verdict.Text))),
+    h("p", { class: "cause" }, outcome, " ", prose(withNames(Verdict.Text))),
     probes,
     Findings.length > 0 &&
       h(
@@ -138,8 +150,8 @@ function result({ Verdict, Findings = [], Paths = [], Error: error = "" }) {
 }
 
 /** List the interfaces on the path, and mark where probes or replies were lost. @param {string} address @param {Probes} probes */
-function hops(address, { Flow, Sent, Answered, Hops }) {
-  const isLost = Answered < Sent;
+function hops(address, { Flow, Sent, Answered, Hops, Verdict }) {
+  const isLost = Answered < Sent && Verdict.State !== "ok"; // a UDP server need not reply
   const firstWithoutProbes = Hops.findIndex((hop) => !hop.There);
   const lastWithoutReplies = Hops.findLastIndex((hop) => !hop.Back);
   const items = Hops.map(({ Host, Place, There, Back }) =>
@@ -160,5 +172,9 @@ function hops(address, { Flow, Sent, Answered, Hops }) {
     );
   }
   const server = data.addresses.get(address)?.name ?? address;
-  return [hint(`${Flow} to ${server}: ${Answered} of ${Sent} probes answered`), h("ol", { class: "hops" }, items)];
+  return [
+    hint(`${Flow} to ${server}: ${Answered} of ${Sent} probes answered`),
+    hint(prose(withNames(Verdict.Cause ?? Verdict.Text))),
+    h("ol", { class: "hops" }, items),
+  ];
 }

@@ -4,6 +4,7 @@ const RETRY_MS = 2000;
 /** The router sends a keepalive every 10 s. After this much silence, the data on the page is stale. */
 const SILENCE_MS = 30_000;
 const QUERY_TIMEOUT_MS = 40_000;
+const UNREACHABLE = "the router does not answer. Run `weave check` on its host, and check your SSH tunnel or proxy";
 
 class Refused extends Error {
   status = 0;
@@ -21,6 +22,8 @@ async function request(path, method, signal) {
 
 /** @param {unknown} error */
 function messageOf(error) {
+  // A TypeError is a failed connection. Browsers word it differently, and name no cause.
+  if (error instanceof TypeError) return UNREACHABLE;
   return error instanceof Error ? error.message : String(error);
 }
 
@@ -66,9 +69,9 @@ async function readEvents(connection, onEvent) {
   let name = "";
   let line = "";
   for (;;) {
-    const timer = setTimeout(() => connection.abort(new Error("the router has stopped responding")), SILENCE_MS);
+    const timer = setTimeout(() => connection.abort(new Error(UNREACHABLE)), SILENCE_MS);
     const { done, value } = await reader.read().finally(() => clearTimeout(timer));
-    if (done) throw new Error("the router closed the connection");
+    if (done) throw new Error(UNREACHABLE);
     const [continuation = "", ...starts] = decoder.decode(value, { stream: true }).split("\n");
     line += continuation;
     for (const start of starts) {

@@ -70,6 +70,9 @@ interface RangeOwner {
 interface RouterReport {
   Host: string;
   Version: string;
+  Domain: string;
+  /** Counts the changes of the hosts' states. */
+  HostGeneration: number;
   Hosts: Host[];
   Unreachable: string[];
   /** The Unix time at which the router lost each host. */
@@ -139,6 +142,7 @@ interface Probes {
   Flow: string;
   Sent: number;
   Answered: number;
+  Verdict: { State: "ok" | "note" | "doubt" | "broken"; Text: string; Cause?: string };
   Hops: { Host: string; Place: string; There: number; Back: number }[];
 }
 
@@ -146,6 +150,7 @@ interface CheckReport {
   Verdict?: { State: "ok" | "doubt" | "broken"; Text: string };
   Findings?: Finding[];
   Summary?: string;
+  HostGeneration?: number;
   Paths?: { Trace: { To: { Address: string } }; Packets: Probes[] }[];
   Error?: string;
 }
@@ -162,6 +167,8 @@ interface End {
   container?: Container;
   /** The names and IPs of the services that have the container as a backend, for the search. */
   services?: string;
+  /** The container's DNS names, with the domain. */
+  dnsNames?: string[];
   /** The lower-case text that the search matches. */
   text?: string;
 }
