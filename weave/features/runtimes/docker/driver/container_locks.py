@@ -46,6 +46,11 @@ class ContainerLockProbe:
         """Wait until Docker answers an inspection, or until the inspection fails or times out."""
         await self._inspect(name).ended.wait()
 
+    async def prove_lock(self, name: str) -> None:
+        """Probe a container that may be about to request an address, so that its request does not have to."""
+        with suppress(EnvironmentFailure):  # the request probes again, and reports the failure
+            await self.find_locked([name], limit=1)
+
     async def find_locked(self, names: Collection[str], *, limit: int) -> set[str]:
         """Return the locked containers among `names`. If `limit` of them are known, do not search for others."""
         known = {name for name in names if self._is_known_locked(name)}

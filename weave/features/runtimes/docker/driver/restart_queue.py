@@ -70,5 +70,6 @@ class RestartQueue:
             nursery.start_soon(wait_for_ips)
             await self._container_locks.wait_until_unlocked(name)  # the stop is complete
             await trio.sleep(RESTART_GAP_S)
+            nursery.start_soon(self._container_locks.prove_lock, name)
             await self._container_locks.wait_until_unlocked(name)  # the start is complete, if there is one
             nursery.cancel_scope.cancel()
