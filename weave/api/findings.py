@@ -40,6 +40,7 @@ class Qualifier(StrEnum):
     UNCONFIRMED = "unconfirmed"
     BLOCKS_PATH = "blocks-path"
     UNUSED = "unused"
+    RESTARTING = "restarting"
     DEGRADED = "degraded"
     EXPLAINS_WARNING = "explains-warning"
     HARMLESS = "harmless"

@@ -66,6 +66,7 @@ RULES: Final = (
         "No known traffic depends on what has failed, as with a drained host, a host without containers, or a VIP "
         "without backends.",
     ),
+    Rule(Qualifier.RESTARTING, BROKEN, "The container has crashed, and its restart policy starts it again."),
     Rule(
         Qualifier.DEGRADED, WARNING, "Most packets pass, a redundant session is up, or a resource is not yet exhausted."
     ),

@@ -198,7 +198,7 @@ def _judged_finding_to_json(finding: Finding) -> FindingReport:
 def _is_starting(finding: Finding) -> bool:
     """Return whether a finding is about something that is starting, or that its restart policy starts again."""
     if finding.has_code(codes.CONTAINER_NOT_RUNNING):
-        return finding.container is not None and Qualifier.UNUSED not in finding.qualifiers
+        return Qualifier.RESTARTING in finding.qualifiers
     return Qualifier.STARTING in finding.qualifiers or finding.has_code(*STARTING_CODES)
 
 

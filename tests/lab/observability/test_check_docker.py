@@ -44,7 +44,7 @@ def test_a_failed_start_is_an_error_until_the_container_is_removed(hosts: Docker
 
 
 @pytest.mark.exhaustive
-def test_a_crash_is_a_warning_and_a_stop_is_not(hosts: DockerHosts) -> None:
+def test_a_crash_is_an_error_and_a_stop_is_not(hosts: DockerHosts) -> None:
     docker = hosts.docker["h1"]
     scripts = {"crashed": "exit 3", "stopped": "trap 'exit 3' TERM; sleep 3600 & wait"}
     compose = ("--label=com.docker.compose.project=shop", "--label=com.docker.compose.service=job")
@@ -52,9 +52,23 @@ def test_a_crash_is_a_warning_and_a_stop_is_not(hosts: DockerHosts) -> None:
         for name, script in scripts.items():
             docker.run("run", "-d", f"--name={name}", "--network=shop", *compose, IMAGE, "sh", "-c", script)
         docker.run("stop", "--time=1", "stopped")
-        assert "container stopped" not in expect(hosts, 0, "? container on h1: the container crashed is stopped")
+        assert "container stopped" not in expect(hosts, 1, "BROKEN container on h1: the container crashed has crashed")
     finally:
         docker.call("rm", "-f", *scripts)
+
+
+@pytest.mark.exhaustive
+def test_a_restart_loop_is_an_error_and_a_repeated_job_is_not(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    options = ("run", "-d", "--network=shop", "--restart=always")
+    try:
+        docker.run(*options, "--name=job", IMAGE, "sleep", "1")
+        docker.run(*options, "--name=app", IMAGE, "sh", "-c", "sleep 1; exit 3")
+        assert "container job" not in expect(hosts, 1, "the container app is in a restart loop")
+        docker.run("stop", "app")
+        assert "container-not-running" not in expect(hosts, 0)
+    finally:
+        docker.call("rm", "-f", "job", "app")
 
 
 def test_a_network_that_no_container_can_join_is_an_error(hosts: DockerHosts) -> None:

@@ -175,7 +175,7 @@ def test_a_redirect_and_a_wrong_certificate_fail_without_revealing_the_url(wan: 
 def test_a_crashed_database(wan: Wan, inbox: Inbox, database: str) -> None:
     wan.docker["home1"].run("exec", database, "sh", "-c", ": > /crash")
     [message] = expect_messages(inbox, 1)
-    assert message["body"].startswith("BROKEN on home1: the container shop-db-1 has crashed. Fix: ")
+    assert message["body"].startswith("BROKEN on home1: the container shop-db-1 has crashed: Exited (")
     assert broken_hosts(message) == ["home1"]
     print(wan.succeed("office1", "weave notify ls"))
     wan.docker["home1"].run("start", database)

@@ -70,7 +70,7 @@ def flows(*rows: dict[str, Any]) -> Change:
 def crash(*qualifiers: Qualifier) -> Finding:
     finding = codes.CONTAINER_NOT_RUNNING.finding("h2", container="blog-web-1", status="Restarting (1)")
     container = ContainerRef("c2", "blog-web-1", "blog/web")
-    return replace(finding, container=container, qualifiers=frozenset({Qualifier.UNCONFIRMED, *qualifiers}))
+    return replace(finding, container=container, qualifiers=frozenset(qualifiers or {Qualifier.RESTARTING}))
 
 
 def reported(finding: Finding) -> Change:
@@ -149,7 +149,7 @@ def test_the_servers_of_a_working_site_are_not_checked() -> None:
 )
 def test_a_denial_does_not_explain_a_restart_if_connections_work(rows: Sequence[dict[str, Any]]) -> None:
     first, *_ = check(reported(crash()), flows(*rows))["Findings"]
-    assert (first["Code"], first["State"], first.get("Starting")) == ("container-not-running", WARNING, True)
+    assert (first["Code"], first["State"], first.get("Starting")) == ("container-not-running", BROKEN, True)
 
 
 @pytest.mark.parametrize(

@@ -24,10 +24,13 @@ VPS_UNREACHABLE = codes.RANGE_OWNER_UNREACHABLE.finding("h1", other_host="vps", 
 DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("vps")
 
 
+@pytest.mark.parametrize(
+    ("missing", "severity"), [(PROXY_MISSING, BROKEN), (PROXY_MISSING.qualified(Qualifier.UNUSED), WARNING)]
+)
 @pytest.mark.parametrize("cause", [VPS_UNREACHABLE.qualified(Qualifier.UNUSED), DOCKER_STOPPED])
-def test_an_unknown_host_comes_first_and_keeps_its_proxy(cause: Finding) -> None:
-    first, second = judge(NetworkObservations([PROXY_MISSING, cause], ["h1"])).findings
-    assert (first.code, severity_of(first)) == (cause.code, WARNING)
+def test_an_unknown_host_comes_first_and_keeps_its_proxy(cause: Finding, missing: Finding, severity: str) -> None:
+    first, second = judge(NetworkObservations([missing, cause], ["h1"])).findings
+    assert (first.code, severity_of(first)) == (cause.code, severity)
     assert second.remedy == "the containers of vps are unknown; restore vps first, and check again"
     assert bool(second.explained_by) is (cause is DOCKER_STOPPED)
 

@@ -145,7 +145,7 @@ SITE_PROXY_RESTARTING = Failure(
     "the proxy {container} has exited, and is restarting",
     remedy="read `docker logs {container}`",
 )
-SITE_PROXY_MISSING = Risk(
+SITE_PROXY_MISSING = Failure(
     "site-proxy-missing",
     "sites",
     "no container of the proxy {workload} runs in a weave network",

@@ -58,7 +58,7 @@ MAX_IPS = 1024
 """The maximum number of static or unhealthy IPs in one gossip entry. A full entry is 20 kB."""
 MAX_SERVICES = 128
 MAX_SERVICE_CHARACTERS = 63
-"""The limits for the Compose services in one gossip entry. A full entry is 13 kB."""
+"""The limits for the Compose services in one gossip entry. A full entry is 21 kB."""
 HOST_SEPARATOR = "@"
 
 
@@ -74,6 +74,8 @@ class NetworkEntry:
     """The static IPs of all containers on the host, including stopped containers."""
     compose_service_digests: tuple[ComposeServiceDigests, ...] = ()
     """The running Compose services."""
+    deployed_services: tuple[str, ...] = ()
+    """The services that `weave compose` has started. It gives each host a Compose file of its own."""
     unhealthy_container_ips: tuple[IPAddress, ...] = ()
     is_internal: bool | None = None
     """None until the setting has been read from the runtime."""
@@ -98,6 +100,9 @@ _ENTRY = Record(
     subnets=Key("s", list_of(TEXT.convert(parse_network, str), MAX_SUBNETS)),
     static_ips=Key("f", list_of(IP, MAX_IPS, truncates=True), omits_default=True),
     compose_service_digests=Key("p", list_of(_COMPOSE_SERVICE, MAX_SERVICES, truncates=True), omits_default=True),
+    deployed_services=Key(
+        "w", list_of(text(MAX_SERVICE_CHARACTERS, truncates=True), MAX_SERVICES, truncates=True), omits_default=True
+    ),
     unhealthy_container_ips=Key("u", list_of(IP, MAX_IPS), omits_default=True),
     is_internal=Key("i", BOOL, omits_default=True),
     is_shared_by_default=Key("d", BOOL, omits_default=True),
@@ -247,14 +252,14 @@ class NetworkRegistry:
 
     def _find_compose_conflicts(self) -> frozenset[Finding]:
         """Return a warning for each Compose service that another host runs with a different configuration."""
-        local = {
-            network.name: network.compose_service_digests
-            for network in self._local_networks.values()
-            if network.compose_service_digests
-        }
+        local = {network.name: network for network in self._local_networks.values() if network.compose_service_digests}
         warnings = set()
         for peer, remote in self._list_peer_network_pairs() if local else ():
-            if different := find_unrelated_services(local.get(remote.name, ()), remote.compose_service_digests):
+            if (own := local.get(remote.name)) is None:
+                continue
+            replicas = set(own.deployed_services).intersection(remote.deployed_services)
+            others = (digests for digests in remote.compose_service_digests if digests.service not in replicas)
+            if different := find_unrelated_services(own.compose_service_digests, others):
                 warnings.add(
                     codes.COMPOSE_CONFIG_DIFFERS.finding(
                         network=remote.name, peer=self.find_nickname(peer), services=", ".join(different)

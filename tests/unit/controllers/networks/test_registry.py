@@ -1,5 +1,6 @@
 """Networks of several hosts: names, subnets, and what happens where hosts disagree."""
 
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 import pytest
@@ -163,6 +164,18 @@ def digests(**configs: str) -> tuple[ComposeServiceDigests, ...]:
     return tuple(
         ComposeServiceDigests(name, config, "repository", "image", "command") for name, config in configs.items()
     )
+
+
+@pytest.mark.parametrize(("deployed", "count"), [(("web",), 0), ((), 1)])
+async def test_the_replicas_of_a_deployment_may_differ(
+    deployed: tuple[str, ...], count: int, autojump_clock: MockClock
+) -> None:
+    networks = made(MemoryStore())
+    local = NetworkEntry("app_default", (FRONT,), compose_service_digests=digests(web="1"), deployed_services=("web",))
+    await networks.put("a", local)
+    remote = replace(local, compose_service_digests=digests(web="2"), deployed_services=deployed)
+    networks.apply_network_gossip([ChannelChange(OTHERS[0], b"id", NETWORKS.encode(remote))])
+    assert len(warning_texts(networks.component)) == count
 
 
 async def test_a_service_with_another_configuration_on_another_host_is_reported(autojump_clock: MockClock) -> None:

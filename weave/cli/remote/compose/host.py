@@ -25,7 +25,6 @@ from weave.cli.remote.compose.host_file import list_file_uses
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.release import Release, as_path, is_path, parse_release
 from weave.cli.remote.compose.state import (
-    PROJECTS,
     Attributes,
     Container,
     HostState,
@@ -39,9 +38,8 @@ from weave.cli.remote.compose.storage import Disk
 from weave.cli.remote.compose.updates import Update
 from weave.cli.remote.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
+from weave.model.deployments import LEASE_S, PROJECTS
 
-LEASE_S = 20
-"""Longer than the pause between two steps. A deployment that was killed blocks others for this time."""
 LOG_LINES = 20
 
 _FUNCTIONS = f"""

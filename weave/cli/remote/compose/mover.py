@@ -15,7 +15,7 @@ import click
 
 from weave.api.text.formatting import format_size
 from weave.cli.progress import show_progress
-from weave.cli.remote.compose.host import LEASE_S, ProjectHost
+from weave.cli.remote.compose.host import ProjectHost
 from weave.cli.remote.compose.moves import Move, Storage, Survey, list_refusals
 from weave.cli.remote.compose.project import Model, unescape
 from weave.cli.remote.compose.release import Release, is_path
@@ -23,6 +23,7 @@ from weave.cli.remote.compose.state import FILLED, HostState
 from weave.cli.remote.compose.storage import Disk
 from weave.cli.remote.ssh import OperatorShell
 from weave.errors import EnvironmentFailure
+from weave.model.deployments import LEASE_S
 from weave.model.labels import COMPOSE_PREFIX
 
 

@@ -12,6 +12,7 @@ from typing import Any, TypedDict
 
 from weave.cli.remote.compose.host_file import COPIES, DIGEST_LABEL, list_file_uses, list_resources
 from weave.cli.remote.compose.project import Model, unescape
+from weave.model.deployments import scale_of
 
 _SYSTEM_DIRECTORIES = ("/dev/", "/proc/", "/sys/", "/run/", "/var/run/", "/etc/localtime/", "/etc/timezone/")
 _CHANGE_NAMES = {"configs": "config", "secrets": "secret", "volumes": "mount", "networks": "network"}
@@ -88,8 +89,7 @@ class Release:
 
     def scale_of(self, service: str) -> int:
         """Return the number of a service's containers."""
-        definition = self.services[service]
-        return int(definition.get("scale", definition.get("deploy", {}).get("replicas", 1)))
+        return scale_of(self.services[service])
 
     def mounts_of(self, service: str) -> dict[str, Mount]:
         """Return the volumes and bind mounts of a service, by target. A copy appears as the operator's path."""

@@ -1,7 +1,6 @@
 """What a host has of a project: its record, releases and containers, and what its paths contain. No I/O."""
 
 import posixpath
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from datetime import datetime
@@ -11,13 +10,11 @@ from typing import Any, NamedTuple
 from weave.api.report import Report
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.release import Release, is_data_mount, is_path
+from weave.model.deployments import release_of
 from weave.model.labels import COMPOSE_SERVICE
 
-PROJECTS = "/srv/weave"
-"""Has a directory for each new project, and a symbolic link to the directory of each adopted project."""
 MISSING, EMPTY, FILLED = "missing", "empty", "filled"
 """What a path or a volume contains. A file is described by its SHA-256."""
-_RELEASE_FILE = re.compile(r"/\.weave/releases/(\d+)/compose\.json$")
 
 
 class Status(StrEnum):
@@ -204,7 +201,6 @@ def parse_container(row: Model, now: float) -> Container:
         if (subpath := mount.get("VolumeOptions", {}).get("Subpath"))
     }
     started = datetime.fromisoformat(state["StartedAt"])
-    release = _RELEASE_FILE.search(labels.get("com.docker.compose.project.config_files", ""))
     return Container(
         id=row["Id"],
         service=labels[COMPOSE_SERVICE],
@@ -224,7 +220,7 @@ def parse_container(row: Model, now: float) -> Container:
         image=row["Config"]["Image"],
         image_id=row["Image"],
         config_hash=labels.get("com.docker.compose.config-hash", ""),
-        release=int(release[1]) if release else None,
+        release=release_of(labels),
         bind_sources=tuple(mount["Source"] for mount in mounts if mount["Type"] == "bind"),
     )
 

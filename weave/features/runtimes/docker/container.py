@@ -8,7 +8,6 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import Any
 
 from weave.api.text.ids import short_id
@@ -45,8 +44,6 @@ class Inspection:
     """0 if the container has no process."""
     exit_code: int = 0
     start_error: str = ""
-    started_at: float = 0.0
-    """The Unix time of the last start; 0 if the container has never started."""
     restart_count: int = 0
     has_restart_policy: bool = False
     own_names: tuple[str, ...] = ()
@@ -95,6 +92,11 @@ class DockerContainer:
     def is_running(self) -> bool:
         """Return whether the container has a process, which may be paused."""
         return self.state in ("running", "paused")
+
+    @property
+    def has_finished(self) -> bool:
+        """Return whether the container has exited with 0. Its restart policy may start it again."""
+        return self.status.startswith(("Exited (0)", "Restarting (0)"))
 
     @property
     def endpoint_ids(self) -> frozenset[str]:
@@ -181,13 +183,11 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
         if endpoint := network.get("EndpointID"):
             aliases_by_endpoint[endpoint] = tuple(aliases)
     exposed = (int(number[0]) for port in config.get("ExposedPorts") or () if (number := _FIRST_PORT.match(port)))
-    started_at = datetime.fromisoformat(state["StartedAt"]).timestamp() if state.get("StartedAt") else 0.0
     return Inspection(
         name=name,
         pid=int(state.get("Pid") or 0),
         exit_code=int(state.get("ExitCode") or 0),
         start_error=str(state.get("Error") or ""),
-        started_at=max(started_at, 0.0),  # Docker reports the year 1 for no time
         restart_count=int(description.get("RestartCount") or 0),
         has_restart_policy=((host_config.get("RestartPolicy") or {}).get("Name") or "no") != "no",
         own_names=(name, short_id(str(description["Id"])), hostname),

@@ -231,9 +231,7 @@ def build_docker_integration(
     watcher.on_connected.subscribe(
         policy.on_docker_started, networks.isolation.ensure_rules_loaded, reattacher.update_stored_specs
     )
-    watcher.on_event.subscribe(
-        cache.handle_event, connectivity.handle_event, failures.handle_event, failures.track_reloads
-    )
+    watcher.on_event.subscribe(cache.handle_event, connectivity.handle_event, failures.handle_event)
     return DockerIntegration(
         api_socket=api_socket,
         daemon=daemon,

@@ -50,6 +50,8 @@ class ContainerEvent:
     """The network's id, in a network event."""
     signal: str = ""
     """The signal's number, in the event `kill`."""
+    exit_code: int = 0
+    """In the event `die`."""
 
 
 class DockerEventWatcher:
@@ -135,5 +137,7 @@ def parse_event(line: bytes) -> ContainerEvent:
         actor = event["Actor"]
         if event.get("Type") == "network":
             return ContainerEvent(f"network-{kind}", str(actor["Attributes"].get("container", "")), str(actor["ID"]))
-        signal = str((actor.get("Attributes") or {}).get("signal", "")) if kind == SIGNAL else ""
-        return ContainerEvent(kind, str(actor["ID"]), signal=signal)
+        attributes = actor.get("Attributes") or {}  # these also have the container's labels
+        signal = str(attributes.get("signal", "")) if kind == SIGNAL else ""
+        exit_code = int(attributes.get("exitCode", 0)) if kind == "die" else 0
+        return ContainerEvent(kind, str(actor["ID"]), signal=signal, exit_code=exit_code)

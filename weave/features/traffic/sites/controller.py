@@ -476,9 +476,16 @@ class SiteController:
         view = self.view()
         proxies = [self._describe_proxy(*proxy) for proxy in view.settings.proxies.items()]
         traefiks = view.local_proxies(ProxyType.TRAEFIK)
+        missing = [row["Workload"] for row in proxies if not row["Hosts"]]
         silent = self._provider.list_silent_proxies(trio.current_time() - FIRST_POLL_S)
         return [
-            *(codes.SITE_PROXY_MISSING.finding(workload=row["Workload"]) for row in proxies if not row["Hosts"]),
+            *(
+                codes.SITE_PROXY_MISSING.finding(workload=workload)
+                .qualified_if(not view.sites.rows, Qualifier.UNUSED)
+                # A proxy that restarts, or whose host is down, has a finding of its own.
+                .qualified_if(workload in view.table.proxies.values(), Qualifier.UNCONFIRMED)
+                for workload in missing
+            ),
             *(
                 codes.SITE_PROXY_SILENT.finding(container=traefiks[key].container.name, url=PROVIDER_URL)
                 for key in silent

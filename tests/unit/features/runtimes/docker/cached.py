@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -19,9 +20,9 @@ def cache_of(engine: Any) -> ContainerCache:
     return ContainerCache(DockerDaemon(engine))
 
 
-def failures_of(daemon: DockerDaemon, *arguments: Any) -> DockerFailures:
+def failures_of(daemon: DockerDaemon, *arguments: Any, projects: Path = Path("/nonexistent")) -> DockerFailures:
     """Return the source of findings for a daemon."""
-    return DockerFailures(daemon, ContainerCache(daemon), *arguments)
+    return DockerFailures(daemon, ContainerCache(daemon), *arguments, projects=projects)
 
 
 @asynccontextmanager

@@ -17,6 +17,7 @@ class Engine:
             "State": {"Error": error},
             "NetworkSettings": {"Networks": {network: {}}},
         }
+        self.state = "exited"
         self.started = 0
         self.daemon_pid = os.getpid()
         self.data_root = "/nonexistent"
@@ -33,5 +34,4 @@ class Engine:
             assert segments == ("containers", "c1", "start")
             self.started += 1
             raise EnvironmentFailure("a refusal is logged")
-        state = self.container["State"]
-        return [{**self.container, "Created": 1, "State": state if isinstance(state, str) else "exited"}]
+        return [{**self.container, "State": self.state}]

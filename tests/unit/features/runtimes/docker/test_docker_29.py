@@ -39,7 +39,7 @@ class RecordedEngine(FakeEngine):
         self.containers += containers
 
     async def inspect(self, *_segments: str, **_options: object) -> dict[str, object]:
-        return dict(RECORDED["inspected after a failed start"])
+        return {"Name": "/second", **RECORDED["inspected after a failed start"]}
 
 
 async def provision(name: str, data_root: Path, database: bytes) -> tuple[list[object], str]:

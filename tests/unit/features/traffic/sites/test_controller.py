@@ -12,7 +12,9 @@ import trio
 
 from store import MemoryStore
 from tests.unit.mesh.loopback import make_service
+from weave.api import codes
 from weave.api.control import ContainerAttachment
+from weave.api.severity import is_broken
 from weave.controllers.component import start_component_tasks
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.presence.view import Presence
@@ -191,6 +193,13 @@ async def test_a_paused_container_is_a_server_only_if_no_other_is_up(host: Host,
     assert host.servers() == ["http://10.32.0.3:80"]
     await host.stop("shop2")
     assert host.servers() == ["http://10.32.0.2:80"]
+
+
+async def test_a_stopped_proxy_is_an_error_while_a_site_needs_it(host: Host, autojump_clock) -> None:
+    for container, is_error in (("proxy", True), ("shop1", False)):
+        await host.stop(container)
+        [missing] = [finding for finding in host.sites._list_warnings() if finding.has_code(codes.SITE_PROXY_MISSING)]
+        assert is_broken(missing) is is_error
 
 
 async def test_a_runtime_that_restarts_changes_nothing(host: Host, autojump_clock) -> None:

@@ -33,6 +33,7 @@ from weave.features.runtimes.docker.driver.aliases import DRIVER
 from weave.features.runtimes.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.logs import fields
 from weave.model.addresses import IPNetwork
+from weave.model.deployments import is_deployed
 from weave.system.concurrency import run_concurrently
 
 log = logging.getLogger("weave.docker")
@@ -195,16 +196,17 @@ class NetworkProvisioner:
         """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
         if await self._withdraw_if_subnet_conflicts(network):
             return
-        services = {
-            _digest_compose_service(container) for container in containers if network.name in container.network_names
-        }
+        members = [container for container in containers if network.name in container.network_names]
+        services = [(digests, member) for member in members if (digests := _digest_compose_service(member))]
+        deployed = {digests.service for digests, member in services if is_deployed(member.labels)}
         dedicated = self._subnet_allocator.exclude_shared_subnets(network.subnets)
         await self._network_registry.put(
             network.network_id,
             NetworkEntry(
                 self._cluster_wide_name(network),
                 dedicated,
-                compose_service_digests=tuple(sorted(service for service in services if service is not None)),
+                compose_service_digests=tuple(sorted({digests for digests, _ in services})),
+                deployed_services=tuple(sorted(deployed)),
                 is_internal=network.is_internal,
                 is_shared_by_default=parse_options(network.options).is_shared_by_default(dedicated),
                 has_automatic_subnets=AUTOMATIC_SUBNETS_LABEL in (network.raw_json.get("Labels") or {}),
