@@ -338,6 +338,7 @@ def docker_hosts(
     *,
     real_name_server: str = "",
     daemon_options: tuple[str, ...] = (),
+    options_by_host: Mapping[str, tuple[str, ...]] = frozendict(),
     router_options: tuple[str, ...] = (),
     hosts: tuple[str, ...] = HOSTS,
 ) -> Iterator[DockerHosts]:
@@ -369,7 +370,7 @@ def docker_hosts(
                     host,
                     its_place,
                     version=version,
-                    daemon_options=daemon_options,
+                    daemon_options=(*daemon_options, *options_by_host.get(host, ())),
                     real_name_server=real_name_server,
                 )
                 starting.append(pool.submit(start, daemons[host]))

@@ -196,15 +196,15 @@ class Host:
 
     @contextmanager
     def stream(self, script: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
-        """Run a script without a timeout. The caller reads its output; its errors go to standard error."""
+        """Run a script without a timeout. The caller has its input and output; its errors go to standard error."""
         command = _remote_command(self._sudo, f"echo {_MARKER}; {script}", arguments)
         argv = [*self._ssh_argv("-T"), command]
         with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as ssh:
             assert ssh.stdin is not None
             assert ssh.stdout is not None
             try:
-                with ssh.stdin:
-                    ssh.stdin.write(self._password_line)
+                ssh.stdin.write(self._password_line)
+                ssh.stdin.flush()
                 for line in ssh.stdout:
                     if line.endswith(f"{_MARKER}\n".encode()):
                         break

@@ -33,7 +33,7 @@ USERS = {"root": 0, "sshd": 900, "anna": 1001, "bob": 1002, "eve": 1003}
 INITIAL_STATE = {
     **dict.fromkeys(("version", "network", "install_error", "up_error", "has_router_container"), ""),
     **dict.fromkeys(("failing_versions", "containers", "networks", "weave_networks", "findings"), ()),
-    **dict.fromkeys(("volumes", "missing_images"), ()),
+    **dict.fromkeys(("volumes", "missing_images", "pins"), ()),
 }
 
 

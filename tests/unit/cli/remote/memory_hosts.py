@@ -14,6 +14,7 @@ from itertools import count
 from types import SimpleNamespace
 
 from weave.cli.remote.compose.deployment import Deployment, Target
+from weave.cli.remote.compose.images.resolver import ImageRequest
 from weave.cli.remote.compose.moves import Storage, Survey, extend_probes
 from weave.cli.remote.compose.plan import Intent, select_rollback
 from weave.cli.remote.compose.project import Model, Project
@@ -55,7 +56,8 @@ def build_release(services: Mapping[str, Model]) -> Release:
 
 
 def hash_service(definition: Model) -> str:
-    return hashlib.sha256(json.dumps(definition, sort_keys=True).encode()).hexdigest()
+    hashed = {key: value for key, value in definition.items() if key != "pull_policy" and not key.startswith("x-")}
+    return hashlib.sha256(json.dumps(hashed, sort_keys=True).encode()).hexdigest()
 
 
 class MemoryDisk:
@@ -106,14 +108,14 @@ class MemoryHost:
         self.last_started: list[Container] = []
         self.releases: dict[int, Release] = {}
         self.record = "{}"
-        self.pulled: set[str] = set()
+        self.images: dict[str, Image] = {}
 
     def read_state(self, desired: Release, *, runs_check: bool = False) -> HostState:
         self.first_check = self.check() if runs_check else None
         peers = [{"Name": name} for name in self.world.hosts]
         report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": None}
         state = HostState(report | {"Endpoints": []}, "/srv/shop")
-        record = parse_record(json.loads(self.record), self.name, state)
+        record = parse_record(json.loads(self.record), self.name, replace(state, releases=self.releases))
         sources = [
             state.resolve(mount.source) for name in desired.services for mount in desired.mounts_of(name).values()
         ]
@@ -125,7 +127,7 @@ class MemoryHost:
             last_started=self.last_started,
             releases={number: release for number, release in self.releases.items() if number in numbers},
             volumes=frozenset(self.disk),
-            images={name: Image(name, frozenset(IMAGES.get(name, ()))) for name in self.pulled},
+            images=dict(self.images),
             contents={state.normalize(source): FILLED if source in self.disk else MISSING for source in sources},
         )
 
@@ -151,14 +153,21 @@ class MemoryHost:
     def upload(self, number: int, archive: bytes) -> None:
         self.world.tick()
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-            self.releases[number] = parse_release(*(json.load(files.extractfile(member)) for member in files))
+            self.releases[number] = parse_release(*[json.load(files.extractfile(member)) for member in files][:2])
 
-    def pull(self, number: int, services: Sequence[str]) -> None:
+    def run_step(self, step: str, _script: str, *arguments: str) -> str:
+        """Pull or pin an image, whose ID and digest are its version."""
+        if step.startswith("pin "):
+            self.images[arguments[1]] = self.images[arguments[0]]
+            return ""
         self.world.tick()
-        images = set(map(self.releases[number].image_of, services))
-        if "absent" in images:
+        repository, _, digest = arguments[0].removesuffix(":latest").partition("@")
+        version = digest or self.world.published.get(repository, repository)
+        if version == "absent":
             raise EnvironmentFailure("no such image")
-        self.pulled |= images
+        image = Image(version, frozenset(IMAGES.get(version, ())), version, references=(f"{repository}@{version}",))
+        self.images |= dict.fromkeys((version, arguments[0]), image)
+        return ""
 
     def write_record(self, record: Record, state: HostState, kept: Collection[str] | None = None) -> None:
         self.world.tick()
@@ -192,7 +201,7 @@ class MemoryHost:
 
     def _start_service(self, number: int, name: str, *, is_forced: bool) -> None:
         release, old = self.releases[number], self.containers.get(name)
-        image, config_hash = release.image_of(name), hash_service(release.services[name])
+        image, config_hash = self.images[release.image_of(name)].id, hash_service(release.services[name])
         if old is not None and old.is_live and old.config_hash == config_hash and not is_forced:
             return
         resolve = HostState({}, "/srv/shop").resolve
@@ -209,7 +218,7 @@ class MemoryHost:
             status="exited" if image in ("crash", "job") else "running",
             exit_code=int(image == "crash"),
             uptime_s=60,
-            image=image,
+            image=release.image_of(name),
             image_id=image,
             config_hash=config_hash,
             release=number,
@@ -222,6 +231,9 @@ class MemoryWorld:
     def __init__(self) -> None:
         self.hosts = {name: MemoryHost(name, self) for name in ("a", "b", "c")}
         self.registry: Registry = {}
+        self.published: dict[str, str] = {}
+        """The version that a pull of a repository yields; by default, the repository's name."""
+        self.images = ImageRequest()
         self.serials = count(1)
         self.events: list[str] = []
         self.output: list[str] = []
@@ -245,7 +257,7 @@ class MemoryWorld:
         self.hosts[name] = MemoryHost(name, self)
 
     def images_of(self, name: str) -> list[str]:
-        return [host.containers[name].image for host in self.hosts.values() if name in host.containers]
+        return [host.containers[name].image_id for host in self.hosts.values() if name in host.containers]
 
     def up(
         self,
@@ -259,7 +271,11 @@ class MemoryWorld:
         releases = {name: build_release(services) for name, services in layout.items() if name != skip}
         intent = Intent(releases, {skip: layout[skip]} if skip else {}, selected, **intended)
         return self._run(
-            layout, extend_probes(releases, intent.moved), lambda _: Target(intent), force=force, skip=skip
+            layout,
+            extend_probes(releases, intent.moved),
+            lambda _: Target(intent, images=self.images),
+            force=force,
+            skip=skip,
         )
 
     def down(self, *names: str) -> list[str]:

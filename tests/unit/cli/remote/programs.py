@@ -126,7 +126,7 @@ def inspect_container(model, name, directory, file):
     return {
         "Id": uuid.uuid4().hex,
         "Name": f"/{model['name']}-{name}-1",
-        "Image": f"id-of-{service['image']}",
+        "Image": f"id-of-{service['image'].partition(':')[0]}",
         "Config": {"Labels": labels, "Image": service["image"]},
         "HostConfig": {},
         "Mounts": mounts,
@@ -182,9 +182,6 @@ def compose(own, arguments):
             return "\n".join(f"{name} {hash_service(service)}" for name, service in services.items())
         case ("up", *rest):
             return compose_up(own, arguments[:8], rest[rest.index("--") + 1 :], "--force-recreate" in rest)
-        case ("pull", "--quiet", "--", *services):
-            log(f"pull {' '.join(services)}")
-            sys.exit("no such image")
         case ("stop", "--", *services):
             load_model(arguments[:8])
             return log(f"stop {' '.join(services)}")
@@ -192,6 +189,33 @@ def compose(own, arguments):
             return update(containers=[row for row in own["containers"] if service_of(row) not in services])
     print(json.dumps({"arguments": arguments, "stdin": "a terminal" if sys.stdin.isatty() else sys.stdin.read()}))
     sys.exit(7)
+
+
+def manage_images(own, arguments):
+    """A host has an image of each repository, unless the image is missing."""
+
+    def inspect(reference):
+        image = f"id-of-{reference.removeprefix('id-of-').partition(':')[0]}"
+        pins = [pin for pin in own["pins"] if image == f"id-of-{pin.partition(':')[0]}"]
+        return {"Id": image, "RepoTags": pins, "RootFS": {"Layers": [image]}}
+
+    match arguments:
+        case ("version", *_):
+            return "linux/amd64"
+        case ("image", "inspect", "-f", "{{.Id}}", "--", name):
+            return inspect(name)["Id"]
+        case ("image", "inspect", *names):
+            return [inspect(name) for name in names if name not in ("--", *own["missing_images"])]
+        case ("image", "ls", *_):
+            return "other:latest"
+        case ("tag", _, pin):
+            return update(pins=[*own["pins"], pin])
+        case ("rmi", pin):
+            return update(pins=[other for other in own["pins"] if other != pin])
+        case ("pull", *_, name):
+            log(f"pull {name}")
+            sys.exit("no such image")
+    raise NotImplementedError(arguments)
 
 
 def docker(_states, own, *arguments):
@@ -202,10 +226,12 @@ def docker(_states, own, *arguments):
             return "\n".join(row["Id"] for row in own["containers"])
         case ("container", "inspect", "weave"):
             sys.exit(not own["has_router_container"])
+        case ("container", "inspect", "-f", "{{.Image}}", *_):
+            return "\n".join(row["Image"] for row in own["containers"])
         case ("container", "inspect", *_):
             return own["containers"]
-        case ("image", "inspect", "--", name):
-            return [] if name in own["missing_images"] else [{"Id": f"id-of-{name}"}]
+        case ("image" | "tag" | "pull" | "rmi" | "version", *_):
+            return manage_images(own, arguments)
         case ("volume", "ls", "-q"):
             return "\n".join(own["volumes"])
         case ("volume", "inspect", *_, name):

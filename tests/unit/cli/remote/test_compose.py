@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -170,7 +171,7 @@ def test_ps_and_logs_show_all_hosts_that_are_on(world: World) -> None:
     write(world.directory / "home/off", "")
     *_, error, _, row = compose(world, "ps").splitlines()
     assert "home: cannot log in" in error
-    assert row.split() == ["vps", "web", "shop-web-1", "running", "-", "web", "1"]
+    assert re.fullmatch(r"vps +web +shop-web-1 +running +- +web:latest\.weave\.shop\.[0-9a-f]{16} +1", row)
 
 
 def test_an_adopted_project_keeps_its_directory_and_its_unlisted_services_even_after_down(world: World) -> None:
@@ -263,8 +264,8 @@ def test_an_unused_host_that_is_off_prevents_no_change(world: World) -> None:
 def test_a_run_that_has_failed_halfway_is_repeated_without_force(world: World) -> None:
     place(world, "home: [db], vps: [db, web]")
     world.update("vps", missing_images=["web"])
-    assert "weave: vps: cannot pull the images of web: no such image" in up(world, status=1)
-    assert world.take_events() == ["vps: pull web"]
+    assert "weave: vps: cannot pull web:latest: no such image" in up(world, status=1)
+    assert world.take_events() == ["vps: pull web:latest"]
     world.update("vps", missing_images=[], up_error="port is in use")
     assert "weave: vps: cannot start db: port is in use" in up(world, status=1)
     world.update("vps", up_error="")

@@ -61,7 +61,7 @@ def test_a_file_that_adds_a_host_appends_it() -> None:
         ("{<<: {a: [web]}}", "web: {image: i}", "order of the host 'a' is unknown"),
         ("{a: [wbe]}", "web: {image: i}", "did you mean `web`"),
         ("{a: [web]}", "web: {image: i}, db: {image: i}", "no host runs the service db"),
-        ("{a: [web]}", "web: {build: .}", "has no image"),
+        ("{a: [web]}, build: laptop", "web: {build: .}", "x-weave.build should be `host`"),
         ("{a: [web]}", "web: {image: i, profiles: [p]}", "set COMPOSE_PROFILES=p"),
         ("{a: [web]}", "web: {image: i, depends_on: [db]}, db: {image: i, profiles: [p]}", "cannot render"),
         ("{b: [db], a: [web]}", "web: {image: i, network_mode: 'service:db'}, db: {image: i}", "within one host"),

@@ -7,5 +7,6 @@
 `source` lets the operator's Compose render the project, and `dialect` removes the differences between its versions.
 `host_file` and `copies` cut out each host's release. `data_guard` finds the risks, `preconditions` and `restrictions`
 refuse what cannot work, and `health` evaluates new containers. `host` has the scripts that run on a host.
-`deployment` connects these parts for `up`, `down` and `rollback`; `monitor` has `ps` and `logs`.
+`images` builds and pins the images. `deployment` connects these parts for `up`, `down` and `rollback`;
+`monitor` has `ps` and `logs`.
 """

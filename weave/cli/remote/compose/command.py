@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,6 +16,7 @@ from weave.cli.remote.compose.copies import Bundler
 from weave.cli.remote.compose.deployment import Deployment, States, Target, explain_unreachable
 from weave.cli.remote.compose.host import COMPOSE, ProjectHost
 from weave.cli.remote.compose.host_file import LocalPath
+from weave.cli.remote.compose.images.builder import Builder, select_builders
 from weave.cli.remote.compose.local_registry import LocalRegistry
 from weave.cli.remote.compose.plan import Intent, select_rollback
 from weave.cli.remote.compose.project import Project, require_deployable, select_active
@@ -98,16 +99,26 @@ _SERVICES = click.argument("services", nargs=-1, metavar="[SERVICE]...")
     metavar="SERVICE",
     help="Bring this service's data from its former host, or else from your directory. Repeatable.",
 )
+@click.option("--pull", is_flag=True, help="Update the images from their registries, in place of the pinned versions.")
+@click.option("--no-build", is_flag=True, help="Deploy the `image` of a service that has `build`.")
 @_with_host_options
-def up(services: Sequence[str], moved: Sequence[str], force: bool, skipped: Sequence[str], dry_run: bool) -> None:
-    """Start or update all services, or some with their dependencies, and check the result.
+def up(
+    services: Sequence[str],
+    moved: Sequence[str],
+    force: bool,
+    pull: bool,
+    no_build: bool,
+    skipped: Sequence[str],
+    dry_run: bool,
+) -> None:
+    """Build and start or update all services, or some with their dependencies, and check the result.
 
     Each host gets only its own services, with their configs, secrets and read-only mounts. A failure stops the
     deployment at that host. If a host is unreachable, nothing changes.
     """
     source = _find_source()
     project = source.render()
-    require_deployable(project)
+    require_deployable(project, builds=not no_build)
     _require_services(project, [*services, *moved])
     selected = [*services, *moved] if services else []
     bundler = Bundler(source, project)
@@ -125,9 +136,14 @@ def up(services: Sequence[str], moved: Sequence[str], force: bool, skipped: Sequ
         releases = {name: bundler.build(name, active, state.attributes) for name, state in states.items()}
         intent = _build_intent(project, releases, selected, local_paths=bundler.paths)
         intent = replace(intent, moved=moved, unreachable=[name for name in names if name not in states])
-        return Target(intent, bundler.copies, bundler.list_copied_names(), bundler.notes)
+        return Target(intent, bundler.copies, bundler.list_copied_names(), bundler.notes, images, builder)
 
-    with _connect(project, names, optional=[name for name in names if not project.placement[name]]) as hosts:
+    builder = Builder(source, project, {} if no_build else select_builders(project, selected))
+    with (
+        _connect(project, names, optional=[name for name in names if not project.placement[name]]) as hosts,
+        closing(builder),
+    ):
+        images = builder.prepare([host.ssh for host in hosts.values()], pulls=pull)
         local = LocalRegistry(project.name, source.directory)
         Deployment(project, hosts, local, force=force, dry_run=dry_run).run(
             moves.extend_probes(drafts, moved), choose_target

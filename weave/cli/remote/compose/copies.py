@@ -12,7 +12,9 @@ from functools import cached_property
 from pathlib import Path
 
 from weave.cli.remote.compose import host_file
+from weave.cli.remote.compose.host import format_model
 from weave.cli.remote.compose.host_file import FileUse, LocalPath, VariableFile
+from weave.cli.remote.compose.images.pins import without_pins
 from weave.cli.remote.compose.project import Project, unescape
 from weave.cli.remote.compose.release import Release, ServiceFacts, WritableFile
 from weave.cli.remote.compose.settings_files import list_settings_files
@@ -167,8 +169,13 @@ class Bundler:
                 yield from self._walk(path / child, f"{name}/{child}")
 
 
-def pack(copies: Mapping[str, Sequence[Entry]], texts: Mapping[str, str]) -> bytes:
-    """Return a tar archive with some copies in `files/`, and then some text files."""
+def pack_release(release: Release, copies: Mapping[str, Sequence[Entry]]) -> bytes:
+    """Return a tar archive with some copies in `files/`, and then a release."""
+    texts = {
+        "release/compose.json": format_model(release.model),
+        "release/manifest.json": json.dumps({"facts": release.facts, "hosts": release.hosts}),
+        "release/unpinned.yaml": format_model(without_pins(release)),
+    }
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for digest, entries in sorted(copies.items()):

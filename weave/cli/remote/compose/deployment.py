@@ -21,20 +21,14 @@ from weave.cli.remote.compose.copies import MAX_FILES, Entry
 from weave.cli.remote.compose.data_guard import Risk
 from weave.cli.remote.compose.executor import Executor
 from weave.cli.remote.compose.host import ProjectHost
+from weave.cli.remote.compose.images import pruning, transfer
+from weave.cli.remote.compose.images.builder import Builder
+from weave.cli.remote.compose.images.pins import as_adopted
+from weave.cli.remote.compose.images.resolver import ImagePlan, ImageRequest, ImageStep, plan_images
 from weave.cli.remote.compose.local_registry import LocalRegistry
 from weave.cli.remote.compose.mover import Mover
 from weave.cli.remote.compose.moves import Move
-from weave.cli.remote.compose.plan import (
-    CreateNetwork,
-    Intent,
-    Plan,
-    Pull,
-    Step,
-    Upload,
-    begin_record,
-    commit_record,
-    make_plan,
-)
+from weave.cli.remote.compose.plan import CreateNetwork, Intent, Plan, Step, begin_record, commit_record, make_plan
 from weave.cli.remote.compose.project import Project
 from weave.cli.remote.compose.release import Release, as_path
 from weave.cli.remote.compose.state import Container, HostState, Record, Registry
@@ -56,6 +50,8 @@ class Target:
     copied_names: Mapping[str, set[str]] = field(default_factory=dict)
     """The names of the entries of each copied source."""
     notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    images: ImageRequest = field(default_factory=ImageRequest)
+    builder: Builder | None = None
 
 
 def in_parallel[T](hosts: Iterable[str], function: Callable[[str], T]) -> dict[str, T]:
@@ -90,21 +86,29 @@ class Deployment:
                 self._probed = target.intent.releases
                 states = self._read_again(states)
             target = replace(target, intent=replace(target.intent, known_networks=self._list_networks(target, states)))
-            plan = make_plan(target.intent, states, self._registry)
-            if self._has_work(plan, states):
-                states = self._validate(plan, states)
-                plan = make_plan(target.intent, states, self._registry)
-            self._require_consent(plan, target, states)
-            self._print(plan, target, states)
+            plan, images = self._plan(target, states)
+            self._require_consent(plan, target, images.states)
+            self._print(plan, images, target)
             if self._dry_run:
                 return
-            if not self._has_work(plan, states) and self._has_passed_first_check(states):
+            if not self._has_work(plan, images) and self._has_passed_first_check(states):
                 self._save_registry(plan.places)
                 return
             with ExitStack() as locks:
                 if self._lock(self._list_involved(plan, states), states, locks):
-                    self._execute(plan, target, states)
+                    plan, images = self._bring_images(plan, images, target, states)
+                    self._execute(plan, target, images.states)
                     return
+
+    def _plan(self, target: Target, states: States) -> tuple[Plan, ImagePlan]:
+        """Pin the images, and plan for the hosts as they will be with those images."""
+        images = plan_images(self._project.name, target.images, target.intent.releases, states, target.intent.scope)
+        intent = replace(target.intent, releases=images.releases)
+        plan = make_plan(intent, images.states, self._registry)
+        if self._has_work(plan, images):
+            images = replace(images, states=self._validate(plan, images.states))
+            plan = make_plan(intent, images.states, self._registry)
+        return plan, images
 
     def _read_when_unlocked(self, deadline: float) -> States:
         first = next((name for name, release in self._probed.items() if release.active and not self._dry_run), None)
@@ -134,7 +138,7 @@ class Deployment:
         """Read the hosts' images and mounts again."""
         fresh = in_parallel(self._hosts, self._read)
         return {
-            name: replace(state, images=fresh[name].images, contents=fresh[name].contents)
+            name: replace(state, images=fresh[name].images, ledger=fresh[name].ledger, contents=fresh[name].contents)
             for name, state in states.items()
         }
 
@@ -155,14 +159,16 @@ class Deployment:
             if plan.releases[name].services or state.containers or state.record.host
         ]
 
-    def _has_work(self, plan: Plan, states: States) -> bool:
-        records = [states[name].record for name in self._list_involved(plan, states)]
+    def _has_work(self, plan: Plan, images: ImagePlan) -> bool:
+        records = [images.states[name].record for name in self._list_involved(plan, images.states)]
         is_committed = all((record.current, record.pending) == (plan.number, None) for record in records)
-        return bool(plan.changes or plan.preparation) or not is_committed
+        return bool(plan.changes or plan.preparation or images.fetches or images.steps) or not is_committed
 
     def _validate(self, plan: Plan, states: States) -> States:
-        names = [name for name, release in plan.releases.items() if release.active]
-        hashes = in_parallel(names, lambda name: self._hosts[name].validate(plan.releases[name]))
+        releases = {
+            name: as_adopted(release, states[name]) for name, release in plan.releases.items() if release.active
+        }
+        hashes = in_parallel(releases, lambda name: self._hosts[name].validate(releases[name]))
         return {name: replace(state, config_hashes=hashes.get(name, {})) for name, state in states.items()}
 
     def _require_consent(self, plan: Plan, target: Target, states: States) -> None:
@@ -187,21 +193,21 @@ class Deployment:
                         f"(to keep the host's files, mount {path} instead)",
                     )
 
-    def _print(self, plan: Plan, target: Target, states: States) -> None:
+    def _print(self, plan: Plan, images: ImagePlan, target: Target) -> None:
+        states = images.states
         described = [(move.host, Mover(move, self._hosts, states).describe()) for move in plan.moves]
         for service in sorted(set(target.intent.moved).difference(*(move.successors for move in plan.moves))):
             click.echo(f"{service} has no data to move")
         for name, host in self._hosts.items():
             lines = [line for other, line in described if other == name]
             lines += [change.describe(service) for (other, service), change in plan.changes.items() if other == name]
+            lines += transfer.describe(images, name)
             for step in plan.preparation:
-                if isinstance(step, Pull) and step.host == name:
-                    lines += sorted({f"pull {plan.releases[name].image_of(service)}" for service in step.services})
-                elif isinstance(step, CreateNetwork) and step.host == name:
+                if isinstance(step, CreateNetwork) and step.host == name:
                     lines.append(f"create the external network {step.arguments[-1]}")
             if lines and plan.releases[name].services and states[name].record.current is None:
                 lines.insert(0, f"deploy to {states[name].directory}")
-            host.ssh.say("\n".join([*(lines or ["no change"]), *target.notes.get(name, ())]))
+            host.ssh.say("\n".join([*(lines or ["no change"]), *target.notes.get(name, ()), *images.notes[name]]))
 
     def _has_passed_first_check(self, states: States) -> bool:
         """Return whether the check that ran beside the reading has found no fault of this project."""
@@ -240,9 +246,6 @@ class Deployment:
 
     def _execute(self, plan: Plan, target: Target, states: States) -> None:
         self._run_steps(plan.preparation, plan, target, states)
-        if any(isinstance(step, Pull) for step in plan.preparation):
-            states = self._read_again(states)
-            plan = self._revise_after_pull(plan, target, states)
         states = moves.predict_states(states, plan.moves)
         involved = self._list_involved(plan, states)
         # A host without a record counts as rebuilt, so it needs one before any copy has an approved place of it.
@@ -279,17 +282,23 @@ class Deployment:
             self._hosts[name].write_record(replace(records[name], registry=self._registry), states[name])
         self._local.save(self._registry)
 
-    def _revise_after_pull(self, old: Plan, target: Target, states: States) -> Plan:
-        """Plan again, because a tag may have moved, and a new image may declare other volumes."""
-        plan = make_plan(target.intent, states, self._registry)
-        if plan.risks != old.risks:
-            self._require_consent(plan, target, states)
-        for (name, service), change in plan.changes.items():
-            if old.changes.get((name, service)) != change:
-                self._hosts[name].ssh.say(change.describe(service))
-        if plan.releases != old.releases:
-            self._run_steps([step for step in plan.preparation if isinstance(step, Upload)], plan, target, states)
-        return plan
+    def _bring_images(self, plan: Plan, images: ImagePlan, target: Target, states: States) -> tuple[Plan, ImagePlan]:
+        """Plan again after each pull or build, because its image may be new, and may declare other volumes."""
+        while images.fetches:
+            self._run_image_steps(images.fetches, target)
+            target = replace(target, images=replace(target.images, fetched={*target.images.fetched, *images.fetches}))
+            old = plan
+            plan, images = self._plan(target, self._read_again(states))
+            if plan.risks != old.risks:
+                self._require_consent(plan, target, images.states)
+            for (name, service), change in plan.changes.items():
+                if old.changes.get((name, service)) != change:
+                    self._hosts[name].ssh.say(change.describe(service))
+        self._run_image_steps(images.steps, target)
+        return plan, images
+
+    def _run_image_steps(self, steps: Sequence[ImageStep], target: Target) -> None:
+        in_parallel(self._hosts, lambda name: transfer.run_steps(self._hosts[name], steps, target.builder))
 
     def _write_records(
         self, plan: Plan, states: States, located: places.Places, names: Iterable[str]
@@ -325,6 +334,8 @@ class Deployment:
             retired = places.list_retired([*record.moved, *(place.source for place in located[name])], kept[name])
             committed = commit_record(plan, state, replace(record, registry=self._registry, moved=retired))
             self._hosts[name].write_record(committed, state, _list_needed_files(plan.releases[name], committed, state))
+            releases = [] if plan.number is None else [plan.releases[name], state.get_release(committed.previous)]
+            transfer.prune(self._hosts[name], pruning.list_unneeded(state, releases))
         checker = next((self._hosts[name] for name in records if plan.releases[name].active), None)
         containers = [container for state in after.values() for container in state.containers]
         if checker is not None and not self._report_check(checker, checker.check(), containers):

@@ -1,6 +1,5 @@
 """Run the steps of a plan on locked hosts. The plan has made all decisions, including what a failure restores."""
 
-import json
 import signal
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -9,12 +8,12 @@ from typing import assert_never
 
 from weave.cli.progress import show_progress
 from weave.cli.remote.compose import health
-from weave.cli.remote.compose.copies import Entry, pack
+from weave.cli.remote.compose.copies import Entry, pack_release
 from weave.cli.remote.compose.health import Goal
-from weave.cli.remote.compose.host import ProjectHost, format_model
+from weave.cli.remote.compose.host import ProjectHost
 from weave.cli.remote.compose.mover import Mover
 from weave.cli.remote.compose.moves import Move
-from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Pull, Remove, Start, Step, Upload
+from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Remove, Start, Step, Upload
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.state import HostState
 from weave.cli.remote.compose.updates import Method
@@ -60,8 +59,6 @@ class Executor:
             match step:
                 case Upload():
                     host.upload(self._number, self._pack(step.host))
-                case Pull():
-                    host.pull(self._number, step.services)
                 case CreateNetwork():
                     host.create_network(step.arguments)
                 case Remove():
@@ -87,11 +84,7 @@ class Executor:
         missing = release.digests - self._states[host].digests
         if not missing <= self._copies.keys():
             raise EnvironmentFailure(f"{host} has lost copies in .weave/files; run `weave compose up` for all services")
-        texts = {
-            "release/compose.json": format_model(release.model),
-            "release/manifest.json": json.dumps({"facts": release.facts, "hosts": release.hosts}),
-        }
-        return pack({digest: self._copies[digest] for digest in missing}, texts)
+        return pack_release(release, {digest: self._copies[digest] for digest in missing})
 
     def _define(self, host: str, services: Collection[str]) -> dict[str, Model]:
         state = self._states[host]

@@ -2,10 +2,11 @@
 
 weave keeps its own files in `.weave/` in the project's directory, which only root can read:
 
-    releases/N/     compose.json and manifest.json of a release
+    releases/N/     compose.json and manifest.json of a release, and unpinned.yaml for `compose pull`
     compose.json    a link to the Compose file of the current release
     files/DIGEST    the copies of configs, secrets and mounts, which the releases share
     data.json       the `Record`
+    ledger          the image references that weave has created
     started.json    the containers after the last start, until the record has their places
     lock, lease     the owner of the lock, and the time of its last activity
 
@@ -22,13 +23,16 @@ from typing import Any
 from weave.api.check import CheckReport
 from weave.api.replacements import Phase
 from weave.cli.remote.compose.host_file import list_file_uses
+from weave.cli.remote.compose.images.pins import canonicalize, parse_image
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.release import Release, as_path, is_path, parse_release
 from weave.cli.remote.compose.state import (
+    PLATFORM,
     Attributes,
     Container,
     HostState,
     Image,
+    LedgerEntry,
     Record,
     format_record,
     parse_container,
@@ -69,7 +73,9 @@ Another deployment can remove a container between `docker ps` and `docker contai
 """
 COMPOSE = f"""{_FUNCTIONS}
 [ -e "$directory/.weave/compose.json" ] || fail "$name is not deployed here; run: weave compose up"
-cd "$directory"; compose "$directory/.weave/compose.json" "$@"
+cd "$directory"; file=$directory/.weave/compose.json; unpinned=$(dirname "$(realpath "$file")")/unpinned.yaml
+[ "$1" != pull ] || [ ! -e "$unpinned" ] || file=$unpinned
+compose "$file" "$@"
 """
 """Runs Compose with the current release and the further arguments."""
 _LIST_CONTAINERS = f"""{_FUNCTIONS}
@@ -90,7 +96,7 @@ find_directory() {{
 read_files() {{
     if has_lease || ! flock -ns . true; then section lock; cat lock || :; fi
     section fingerprint; fingerprint
-    for file in data.json started.json releases/*/*.json; do
+    for file in data.json ledger started.json releases/*/*.json; do
         [ ! -e "$file" ] || {{ section "$file"; cat "$file"; }}
     done
     [ -L compose.json ] || [ ! -e compose.json ] || {{ section releases/0/compose.json; cat compose.json; }}
@@ -113,6 +119,11 @@ read_state() {{
     section containers; containers; section now; date +%s.%N
     section networks; docker network inspect $(docker network ls -q)
     section volumes; docker volume ls -q
+    section platform; {PLATFORM}
+    section images; {{
+        [ ! -e "$directory/.weave/ledger" ] || cut -d ' ' -f 1 "$directory/.weave/ledger"
+        [ -z "$ids" ] || docker container inspect -f '{{{{.Image}}}}' $ids
+    }} | sort -u | xargs -r docker image inspect 2>/dev/null || :
     for probe; do
         section "probe $position"; position=$((position + 1)); kind=${{probe%%:*}}; source=${{probe#*:}}
         case $kind:$source in
@@ -173,7 +184,6 @@ umask 077; rm -rf upload; mkdir -p files releases upload/files upload/release; t
 for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${copy#upload/}" ] || mv "$copy" files/; done
 rm -rf "releases/$1"; mv upload/release "releases/$1"; rm -r upload
 """
-_PULL = 'file=$directory/.weave/releases/$1/compose.json; shift; compose "$file" pull --quiet -- "$@"'
 _REMOVE = """
 is_last=$1; shift; remove "$@"
 [ -z "$is_last" ] || docker network prune --force --filter "label=com.docker.compose.project=$name" >/dev/null
@@ -326,10 +336,6 @@ class ProjectHost:
         """Store a release and its new copies."""
         self._perform(f"upload release {number}", _UPLOAD, str(number), stdin=archive)
 
-    def pull(self, number: int, services: Sequence[str]) -> None:
-        """Pull the images of some services."""
-        self._perform(f"pull the images of {', '.join(services)}", _PULL, str(number), *services)
-
     def create_network(self, arguments: Sequence[str]) -> None:
         """Run `docker network create`."""
         self._perform(f"create the network {arguments[-1]}", 'docker network create "$@"', *arguments)
@@ -393,6 +399,10 @@ class ProjectHost:
             self.ssh.require_success(step, result)
         report: CheckReport = self.ssh.parse_json(step, result.stdout)
         return report
+
+    def run_step(self, step: str, script: str, *arguments: str) -> str:
+        """Run a step in `.weave/` that must succeed, and return its output with its errors."""
+        return self.ssh.require_success(step, self._run_step(step, script, *arguments)).stdout
 
     def pipe(self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = ()) -> Generator[bytes]:
         """Run a step whose input or output is a stream, as `Host.pipe` does. It keeps the lock, but ends with ssh."""
@@ -466,19 +476,27 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
         digests=frozenset(sections.get("digests", "").split()),
         networks={network["Name"]: network for network in load("networks")},
         volumes=frozenset(sections["volumes"].split()),
+        platform=sections["platform"].strip(),
+        ledger=[
+            LedgerEntry(image_id, reference, is_pin=origin != "fetched", is_brought=origin != "pinned")
+            for image_id, reference, origin, *_ in map(str.split, sections.get("ledger", "").splitlines())
+        ],
         was_deployed="digests" in sections,
         lock_owner=sections.get("lock", ""),
         fingerprint=sections["fingerprint"].strip(),
     )
     state = replace(state, lock_owner=state.lock_owner or _find_running_replacement(state))
-    images, contents = {}, {}
+    images: dict[str, Image] = {}
+    for image in map(parse_image, json.loads(sections["images"].strip() or "[]")):
+        images |= dict.fromkeys((image.id, *image.references), image)
+    contents = {}
     for position, (kind, source) in enumerate(probes):
         result = sections[f"probe {position}"].strip()
         if kind != "image":
             contents[state.normalize(source)] = result
         elif rows := json.loads(result or "[]"):
-            targets = (rows[0].get("Config") or {}).get("Volumes") or ()
-            images[source] = Image(rows[0]["Id"], frozenset(target.rstrip("/") for target in targets))
+            image = parse_image(rows[0])
+            images |= dict.fromkeys((source, canonicalize(source), *image.references), image)
     record = parse_record(load("data.json"), host, state)
     known = (record.current, record.previous, record.pending)  # another directory is from an interrupted upload
     releases = {number: release for number, release in state.releases.items() if number in known}

@@ -167,6 +167,7 @@ def build_host_file(
     model: dict[str, Any] = {"services": {}}
     for name in names:
         service = model["services"][name] = _cut_service(project.services[name], names, digests)
+        service["image"] = project.image_of(name)
         if name in active:
             service.pop("profiles", None)
         for section, key in list_resources(service):

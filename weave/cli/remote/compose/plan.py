@@ -2,7 +2,7 @@
 
 `up`, `down` and `rollback` differ only in their `Intent`. A plan has three phases:
 
-1. Preparation uploads the release and pulls images. It affects no container.
+1. Preparation uploads the release, whose images `images` has pinned. It affects no container.
 2. The rollout starts services in waves, each on one host. A wave must work before the next one begins.
 3. The executor's commit makes the release the current one.
 """
@@ -25,7 +25,6 @@ from weave.errors import LocalError
 
 _GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}
 _REPLACING_ACTIONS = ("recreate", "update")
-_PULLS_ONLY_IF_MISSING = (None, "missing", "if_not_present", "never")
 
 type Unit = tuple[str, str]
 """A host, and one of its services."""
@@ -50,20 +49,24 @@ class Intent:
     unreachable: Collection[str] = ()
     """The hosts without services that are skipped because they are off."""
 
+    @property
+    def dependencies(self) -> dict[str, Mapping[str, Model]]:
+        """Return the `depends_on` of each active service."""
+        return {
+            name: release.facts[name]["depends_on"] for release in self.releases.values() for name in release.active
+        }
+
+    @property
+    def scope(self) -> set[str]:
+        """Return the selected services with their dependencies; empty if all services change."""
+        return add_dependencies(self.selected, self.dependencies)
+
 
 @dataclass(frozen=True, slots=True)
 class Upload:
     """Store the release on a host."""
 
     host: str
-
-
-@dataclass(frozen=True, slots=True)
-class Pull:
-    """Pull the images of some services."""
-
-    host: str
-    services: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +115,7 @@ class Start:
     """How the router replaces the containers of the step's only service."""
 
 
-type Step = Upload | Pull | CreateNetwork | Remove | Move | Await | Start
+type Step = Upload | CreateNetwork | Remove | Move | Await | Start
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,16 +239,14 @@ class _Planner:
         self._intent = intent
         self._located = places.locate(registry, states)
         preconditions.require_unused(intent.unreachable, states, self._located)
-        self._dependencies = {
-            name: release.facts[name]["depends_on"] for release in intent.releases.values() for name in release.active
-        }
+        self._dependencies = intent.dependencies
         self._jobs = {
             name
             for edges in self._dependencies.values()
             for name, edge in edges.items()
             if _GOALS.get(edge["condition"]) is Goal.COMPLETED
         }
-        self._scope = add_dependencies(intent.selected, self._dependencies)
+        self._scope = intent.scope
         releases = {
             host: states[host].current.with_services_of(desired, self._scope) if self._scope else desired
             for host, desired in intent.releases.items()
@@ -397,18 +398,6 @@ class _Planner:
                 and (release.services or state.containers or state.record.host)
             ):
                 yield Upload(host)
-            pulled = [
-                name
-                for name in release.active
-                if (host, name) in self._units
-                and release.scale_of(name)
-                and (
-                    release.image_of(name) not in state.images
-                    or release.services[name].get("pull_policy") not in _PULLS_ONLY_IF_MISSING
-                )
-            ]
-            if pulled:
-                yield Pull(host, tuple(pulled))
             known = self._intent.known_networks
             for arguments in preconditions.plan_external_networks(host, release.model, self._states, known):
                 yield CreateNetwork(host, tuple(arguments))

@@ -70,10 +70,7 @@ def require_connected_services(project: Project, host: str, state: HostState) ->
 def require_sources(
     host: str, release: Release, service: str, state: HostState, local_paths: Mapping[str, LocalPath]
 ) -> None:
-    """Raise `LocalError` if a host lacks an image, an external volume or a path that it cannot get."""
-    image = release.image_of(service)
-    if image not in state.images and release.services[service].get("pull_policy") == "never":
-        raise LocalError(f"{host} lacks the image {image}, and {service} has `pull_policy: never`")
+    """Raise `LocalError` if a host lacks an external volume or a path that it cannot get."""
     for section, key in list_resources(release.services[service]):
         volume = release.model[section][key]
         if section == "volumes" and volume.get("external") and volume["name"] not in state.volumes:

@@ -42,6 +42,15 @@ class Project:
         optional = (name for name, service in self.services.items() if service.get("profiles"))
         return self.inactive.union(optional).difference(*self.placement.values())
 
+    @property
+    def builds_on_hosts(self) -> bool:
+        """Return whether `x-weave` has `build: host`."""
+        return "build" in self.model["x-weave"]
+
+    def image_of(self, service: str) -> str:
+        """Return a service's `image`, or else the name that Compose gives to its build."""
+        return str(self.services[service].get("image", f"{self.name}-{service}"))
+
     def hosts_of(self, service: str) -> list[str]:
         """Return the hosts that list a service."""
         return [host for host, services in self.placement.items() if service in services]
@@ -97,8 +106,10 @@ def parse_project(model: Model, host_lists: Sequence[Sequence[str]]) -> Project:
     extension = model.get("x-weave")
     if not isinstance(extension, dict) or not isinstance(extension.get("hosts"), dict) or not extension["hosts"]:
         raise LocalError(f"the Compose file should list the services of each host at its top level: {EXAMPLE}")
-    if unknown := sorted(extension.keys() - {"hosts"}):
-        raise LocalError(f"x-weave has the unknown key {unknown[0]!r}; its only key is `hosts`")
+    if unknown := sorted(extension.keys() - {"hosts", "build"}):
+        raise LocalError(f"x-weave has the unknown key {unknown[0]!r}; its keys are `hosts` and `build`")
+    if extension.get("build", "host") != "host":
+        raise LocalError("x-weave.build should be `host`; omit it to build on this machine")
     hosts = {host: services or [] for host, services in extension["hosts"].items()}  # Compose 2.26 prints [] as null
     complete_lists = [names for names in host_lists if hosts.keys() <= set(names)]
     host_order = complete_lists[-1] if complete_lists else [name for names in host_lists for name in names]
@@ -110,7 +121,7 @@ def parse_project(model: Model, host_lists: Sequence[Sequence[str]]) -> Project:
     return Project(model, {host: tuple(dict.fromkeys(hosts[host])) for host in host_order if host in hosts})
 
 
-def require_deployable(project: Project) -> None:
+def require_deployable(project: Project, *, builds: bool = True) -> None:
     """Raise `LocalError` unless each host can start its services."""
     for host, services in project.placement.items():
         for service in services:
@@ -122,13 +133,14 @@ def require_deployable(project: Project) -> None:
             raise LocalError(f"no host runs the service {service}; list it in x-weave.hosts, or give it a profile")
     for host, services in project.placement.items():
         for service in services:
+            definition = project.services[service]
+            if "image" not in definition and not (builds and "build" in definition):
+                raise LocalError(f"the service {service} has no `image`{'' if builds else ', which --no-build needs'}")
             _require_runs_on(project, service, host)
 
 
 def _require_runs_on(project: Project, name: str, host: str) -> None:
     service = project.services[name]
-    if "image" not in service:
-        raise LocalError(f"the service {name} has no image, and weave builds none; push one to a registry")
     references = [
         *((key, target.partition(":")[0]) for key in ("links", "volumes_from") for target in service.get(key, ())),
         *(

@@ -14,6 +14,8 @@ from weave.cli.remote.compose.host_file import COPIES, DIGEST_LABEL, list_file_u
 from weave.cli.remote.compose.project import Model, unescape
 from weave.model.deployments import scale_of
 
+PIN_KEY = "x-weave-pin"
+"""The key of a pinned service that says where its image is from."""
 _SYSTEM_DIRECTORIES = ("/dev/", "/proc/", "/sys/", "/run/", "/var/run/", "/etc/localtime/", "/etc/timezone/")
 _CHANGE_NAMES = {"configs": "config", "secrets": "secret", "volumes": "mount", "networks": "network"}
 
@@ -122,7 +124,7 @@ class Release:
     def _describe(self, name: str) -> dict[str, object]:
         """Return all that defines a service's containers, by key of the Compose file."""
         service = self.services[name]
-        ignored = ("depends_on", "profiles", "pull_policy")
+        ignored = ("depends_on", "profiles", "pull_policy", PIN_KEY)
         parts = {key: value for key, value in service.items() if key not in ignored}
         if isinstance(labels := service.get("labels", {}), dict):
             parts["labels"] = {key: value for key, value in labels.items() if key != DIGEST_LABEL}

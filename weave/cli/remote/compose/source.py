@@ -47,6 +47,11 @@ class Source:
         """Return the project's directory, without symbolic links."""
         return self.files[0].parent.resolve()
 
+    @property
+    def command(self) -> list[str]:
+        """Return the command line of the operator's Compose for this project."""
+        return self._add_options(self._options)
+
     def render(self) -> Project:
         """Return the project with its enabled services, and with the inactive services that a host lists."""
         host_lists = [_list_hosts(document) for file in self.files for document in load_documents(file)]
@@ -95,6 +100,9 @@ class Source:
         options = [f"--file={file}" for file in self.files]
         return options if self.name is None else [*options, f"--project-name={self.name}"]
 
+    def _add_options(self, options: Sequence[str]) -> list[str]:
+        return ["docker", "compose", *options, *(f"--env-file={file}" for file in self.env_files)]
+
     def _creates_host_path_by_default(self) -> bool:
         """Return what this Compose means by an omitted `create_host_path`. Its version does not determine that."""
         model = self._render_document({"services": {"probe": {"image": "none", "volumes": ["/source:/target"]}}})
@@ -108,10 +116,9 @@ class Source:
         return {"services": {}, **dialect.load_rendered(_require_success(output))}
 
     def _run_config(self, options: Sequence[str], *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        env_files = [f"--env-file={file}" for file in self.env_files]
         try:
             return subprocess.run(
-                ["docker", "compose", *options, *env_files, "config", "--no-path-resolution", *arguments],
+                [*self._add_options(options), "config", "--no-path-resolution", *arguments],
                 input=stdin,
                 capture_output=True,
                 encoding="utf-8",

@@ -15,6 +15,8 @@ from weave.model.labels import COMPOSE_SERVICE
 
 MISSING, EMPTY, FILLED = "missing", "empty", "filled"
 """What a path or a volume contains. A file is described by its SHA-256."""
+PLATFORM = "docker version -f '{{.Server.Os}}/{{.Server.Arch}}'"
+"""Prints a host's platform, such as `linux/arm64`."""
 
 
 class Status(StrEnum):
@@ -79,6 +81,8 @@ class Record:
     """The SHA-256 of the operator's version of each writable file, as last deployed."""
     attributes: Mapping[str, Attributes] = field(default_factory=dict)
     """The attributes of the copies that `down` has removed."""
+    tags: Mapping[str, str] = field(default_factory=dict)
+    """The content that each image's name had on this host at the last `up`. It shows that a tag was moved."""
     moved: Sequence[str] = ()
     """The sources that a move has left or filled. Each is a retired copy while the registry has no place in it."""
 
@@ -106,6 +110,7 @@ class Container:
     release: int | None = None
     """The release that has created the container."""
     bind_sources: tuple[str, ...] = ()
+    declared_volumes: frozenset[str] = frozenset()
 
     @property
     def is_live(self) -> bool:
@@ -124,6 +129,22 @@ class Image(NamedTuple):
     id: str
     volumes: frozenset[str] = frozenset()
     """The targets for which the image declares a volume."""
+    content: str = ""
+    """A hash of the layers and the configuration, which is equal on all hosts."""
+    layers: tuple[str, ...] = ()
+    """Empty if Docker hides the layers and the configuration; see `unify_images`."""
+    references: tuple[str, ...] = ()
+    """The tags and the registry digests."""
+
+
+class LedgerEntry(NamedTuple):
+    """A reference that weave has created on a host."""
+
+    id: str
+    reference: str
+    is_pin: bool
+    is_brought: bool
+    """The host did not have the image before."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +168,10 @@ class HostState:
     networks: Mapping[str, Model] = field(default_factory=dict)
     """The output of `docker network inspect`, by name."""
     volumes: frozenset[str] = frozenset()
+    platform: str = ""
     images: Mapping[str, Image] = field(default_factory=dict)
+    """The images of the desired release, the containers and the ledger, by ID and by each reference."""
+    ledger: Sequence[LedgerEntry] = ()
     contents: Mapping[str, str] = field(default_factory=dict)
     """What the paths and volumes of the desired release contain, by `normalize`d source."""
     config_hashes: Mapping[str, str] = field(default_factory=dict)
@@ -222,7 +246,13 @@ def parse_container(row: Model, now: float) -> Container:
         config_hash=labels.get("com.docker.compose.config-hash", ""),
         release=release_of(labels),
         bind_sources=tuple(mount["Source"] for mount in mounts if mount["Type"] == "bind"),
+        declared_volumes=list_declared_volumes(row["Config"]),
     )
+
+
+def list_declared_volumes(config: Model) -> frozenset[str]:
+    """Return the targets of the volumes in the `Config` of an image or a container."""
+    return frozenset(target.rstrip("/") for target in config.get("Volumes") or ())
 
 
 def parse_registry(document: Model) -> Registry:
