@@ -298,7 +298,8 @@ class Deployment:
         return plan, images
 
     def _run_image_steps(self, steps: Sequence[ImageStep], target: Target) -> None:
-        in_parallel(self._hosts, lambda name: transfer.run_steps(self._hosts[name], steps, target.builder))
+        names = sorted({step.host for step in steps})
+        in_parallel(names, lambda name: transfer.run_steps(self._hosts[name], steps, target.builder))
 
     def _write_records(
         self, plan: Plan, states: States, located: places.Places, names: Iterable[str]
