@@ -121,6 +121,15 @@ async def test_a_sender_that_fails_yields_and_has_a_finding(
     assert last.notify.report(includes_urls=False)["Receivers"][0]["Failing"] == []
 
 
+async def test_a_failed_delivery_does_not_restart_the_hold_time(site: Site, autojump_clock: MockClock) -> None:
+    first, second, last = site.hosts
+    first.has_uplink = False
+    last.set_database(has_crashed=True)
+    [message] = await site.run(MESSAGE_S)
+    assert message.host is second
+    assert message.at - site.failed_at[0] < sender.MIN_INTERVAL_S
+
+
 async def test_the_rate_limit_outlasts_the_sender_and_loses_no_lasting_fault(
     site: Site, autojump_clock: MockClock
 ) -> None:

@@ -328,7 +328,7 @@ def test_the_check_is_not_misled_by_a_catch_all_router_or_a_login(lab: DockerHos
         expect_check(lab, "locked.blog.test", "^BROKEN.*between the proxy traefik. and .* on h3")
     finally:
         lab.docker["h3"].run("rm", "-f", *routers)
-    expect_check(lab, "open.blog.test", r"^\?.*its containers are stopped")
+    expect_check(lab, "open.blog.test", "^BROKEN.*its containers are stopped")
 
 
 def assert_hops_are_named(lab: DockerHosts, frontend: str, bridge: str, backend_host: str, backend: str) -> None:

@@ -27,12 +27,13 @@ from weave.diagnosis.findings.dependencies import (
     list_proxy_failures,
     list_used_servers,
     moved_server_findings,
+    unready_server_findings,
 )
 from weave.diagnosis.findings.mesh import unreachable_hosts
 from weave.diagnosis.findings.sites import list_backends_by_site, list_proxy_ips
 from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
-from weave.diagnosis.startup_check import StartupChecker
+from weave.diagnosis.startup_check import Readiness, StartupChecker
 from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, find_matching_endpoints
 from weave.diagnosis.trace.path import parse_flow
@@ -86,6 +87,7 @@ async def observe_dependencies(
     async def observe_server(client: _Client, server: UsedServer, *, may_be_obsolete: bool) -> DependencyObservations:
         endpoints = _find_reachable_endpoints(status(), server)
         host = endpoints[0].host if endpoints else server.host
+        server_ids = frozenset(_list_server_ids(server, endpoints))
         unprobed = partial(ConnectionObservations, client.display_name, server.name, status().nickname)
         dependency = partial(
             DependencyObservations,
@@ -93,7 +95,7 @@ async def observe_dependencies(
             f"{client.display_name} does not reach {_with_host(server.name, host)}",
             server.name,
             may_be_optional=may_be_obsolete or server.is_external,
-            server_ids=frozenset(_list_server_ids(server, endpoints)),
+            server_ids=server_ids,
             proxy_host=client.proxy_host,
         )
         if not endpoints and not server.is_external:
@@ -105,13 +107,13 @@ async def observe_dependencies(
         if not client.source:
             return dependency(unprobed(findings=[denial_finding(server)] if server.is_denied else []))
         destination = server.address if server.is_external else server.name
-        current_ips = {str(endpoint.address) for endpoint in endpoints}
         flow = replace(parse_flow(server.port), should_repair_datapath=False)
-        return dependency(
-            await connections.observe_connection(client.source, destination, flow),
-            findings=[] if client.proxy_host else moved_server_findings(server, current_ips),
-            is_starting=bool(endpoints) and await startup.is_starting(endpoints[0].address),
-        )
+        connection = await connections.observe_connection(client.source, destination, flow)
+        readiness = await startup.read_readiness(endpoints[0].address) if endpoints else Readiness()
+        hidden = unready_server_findings(server, host, readiness.unready) if len(server_ids) == 1 else []
+        if not client.proxy_host:
+            hidden += moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints})
+        return dependency(connection, findings=hidden, is_starting=readiness.is_starting)
 
     async def try_server(edge: _Connection) -> DependencyObservations:
         client, server, may_be_obsolete = edge

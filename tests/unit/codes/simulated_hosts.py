@@ -32,6 +32,7 @@ from weave.api.check import CheckReport, HopKind
 from weave.api.client import NotRunning
 from weave.api.control import ContainerAttachment
 from weave.api.report import Report
+from weave.api.subjects import Evaluation
 from weave.api.trace import TraceReport
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, ComponentRegistry
@@ -453,6 +454,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "report_rows": {},
     "rpc_responses": {},
     "stall_s": 0.0,
+    "unready_containers": {},
 }
 
 
@@ -535,6 +537,7 @@ class _Router:
             "foreign_interfaces": partial(read, "foreign_interfaces"),
             "probe_log": ProbeLog(),
         }
+        dependencies["inventory"].set_unready_containers("docker", read("unready_containers"))
         self.diagnosis = DiagnosisService(_parse_options(read("options"), read("is_in_pod")), **dependencies)
 
     async def run(self) -> None:
@@ -635,6 +638,12 @@ def _run(operation: str, command: str, changes: Sequence[Change], **options: boo
 def run_check(command: str, *changes: Change) -> CheckReport:
     """Run `weave check COMMAND` on h1, and return the report with its recording."""
     return _run("check", command, changes, record=True)
+
+
+def run_evaluation(*changes: Change) -> Evaluation:
+    """Run the check of a round of notifications on h1."""
+    clock = MockClock(autojump_threshold=0)
+    return trio.run(_ask_h1, DiagnosisService.evaluate_network, changes, clock, clock=clock)
 
 
 def run_trace(command: str, *changes: Change) -> TraceReport:

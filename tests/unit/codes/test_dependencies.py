@@ -7,11 +7,24 @@ from typing import Any
 import pytest
 
 from tests.unit.codes.assertions import assert_checked, case
-from tests.unit.codes.simulated_hosts import H1, H2, Change, c1, c2, everywhere, h1, h2, listener, npc, run_check
+from tests.unit.codes.simulated_hosts import (
+    H1,
+    H2,
+    Change,
+    c1,
+    c2,
+    everywhere,
+    h1,
+    h2,
+    listener,
+    npc,
+    run_check,
+    run_evaluation,
+)
 from tests.unit.codes.test_ingress import NAME, NOT_FOUND, PAGE, TO_LOGIN, proxy
 from weave.api import codes
 from weave.api.check import CheckReport
-from weave.api.findings import ContainerRef, Finding, Qualifier, Severity
+from weave.api.findings import ContainerRef, Finding, Qualifier, Severity, Subject
 from weave.api.report import Report
 from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
@@ -23,7 +36,7 @@ from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
 from weave.model.addresses import ip_address
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
-from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer
+from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer, Unready
 
 OLD_IP = "10.32.0.44"
 WEB = {"Name": "web", "Address": H2.container_ip, "NickName": "h2", "ContainerID": "c2", "Workload": "blog/web"}
@@ -100,6 +113,7 @@ def check(*changes: Change) -> CheckReport:
         case("server-moved", BROKEN, FAILING_BEHIND_LOGIN, flows(flow(OLD_DB)), waiting_for(OLD_IP)),
         case("policy-denies", BROKEN, FAILING, flows(denial()), *DENIED),
         case("policy-denies", BROKEN, reported(crash()), flows(flow(DB), denial())),
+        case("server-unready", BROKEN, FAILING, flows(flow(DB)), h1(unready_containers={"c1": Unready.UNHEALTHY})),
         case("listener-missing", BROKEN, FAILING, flows(flow(DB)), *NOT_LISTENING),
         case("listener-missing", WARNING, FAILING, flows(flow(DB)), *NOT_LISTENING, DB_IS_NEW),
     ],
@@ -213,3 +227,11 @@ def test_a_missing_middleware_explains_only_the_site_of_its_container() -> None:
     for container_id, expected in (("c2", missing.code), ("c7", "site-not-routed")):
         first, *_ = check(proxy({80: NOT_FOUND}), reported(missing.affecting(container_id)))["Findings"]
         assert (first["Code"], first["State"]) == (expected, BROKEN)
+
+
+def test_a_round_of_notifications_visits_the_sites_and_names_the_stopped_server() -> None:
+    changes = FAILING, flows(flow(CACHE)), CACHE_IS_STOPPED, everywhere(edit_report=label_containers)
+    assert [(error.subject, error.code, error.explained_by) for error in run_evaluation(*changes).errors] == [
+        (Subject.of_workload(H2.peer, "blog/cache"), "container-not-running", ""),
+        (Subject.of_workload(H2.peer, "blog/web"), "site-application-error", "container-not-running"),
+    ]

@@ -55,6 +55,13 @@ SERVER_GONE = Failure(
     basis=Basis.INFERRED,
     meaning="a failing container has used a server that no reachable host has",
 )
+SERVER_UNREADY = Failure(
+    "server-unready",
+    "container",
+    "the container {container} is {state}",
+    remedy="read its state with `docker inspect`, and its log",
+    meaning="a failing container uses a server that is paused, or that fails its health check",
+)
 SERVER_MOVED = Failure(
     "server-moved",
     "container",

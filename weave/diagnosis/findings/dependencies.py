@@ -13,6 +13,7 @@ from weave.api.flows import INVALID_PACKET, FlowReport
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import ip_address
+from weave.model.runtime_containers import Unready
 
 FAILURES = (
     codes.CONTAINER_NOT_RUNNING,
@@ -24,6 +25,7 @@ FAILURES = (
     codes.LISTENER_MISSING,
     codes.SERVER_NOT_ACCEPTING,
     codes.CONNECTION_REFUSED,
+    codes.SERVER_UNREADY,
 )
 """The findings that `Finding.container` fails its requests, or keeps exiting."""
 WAITING = (codes.CONNECTIONS_UNANSWERED, codes.CONNECTS_TO_UNASSIGNED_IP)
@@ -117,6 +119,13 @@ def denial_finding(server: UsedServer) -> Finding:
         error=flow["Policy"] or "no policy allows it",
         request=f"{flow['From']['Address']} {flow['To']['Address']} {server.port}",
     )
+
+
+def unready_server_findings(server: UsedServer, host: str, unready: Unready | None) -> list[Finding]:
+    """Return a finding if the runtime knows that a server does not work. Its kernel may still accept connections."""
+    if unready is None:
+        return []
+    return [codes.SERVER_UNREADY.finding(host, container=server.name, state=unready.name.lower())]
 
 
 def moved_server_findings(server: UsedServer, current_ips: Collection[str]) -> list[Finding]:

@@ -111,9 +111,12 @@ class SiteProber:
         backend, *logins = await gather(lambda job: job(), [partial(self._locate_in_backends, site, page), *jobs])
         failed = (login for login in logins if login and exchange.has_failed and has_login_failed(exchange, login))
         direct = next(failed, backend)
-        if direct is not None and direct.response.is_timed_out:  # the visitor has waited longer
-            return direct._replace(response=replace(direct.response, error=str(exchange.response)))
-        return direct
+        if direct is None or not direct.response.is_timed_out:
+            return direct
+        # The visitor has waited longer. A proxy reports a server that does not respond with 502 or 504, not with 500.
+        is_relayed = direct is backend and exchange.response.status == 500
+        timeout = replace(direct.response, error=str(exchange.response))
+        return direct._replace(response=exchange.response if is_relayed else timeout)
 
     async def _find_hidden_fault(self, site: ProxiedSite, exchange: Exchange) -> Finding | None:
         """Test the backends of a site whose response is no error, but no page either."""

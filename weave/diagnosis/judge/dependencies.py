@@ -21,7 +21,15 @@ from weave.diagnosis.results import CheckResult
 
 SERVER_NOT_READY = (codes.LISTENER_MISSING, codes.SERVER_NOT_ACCEPTING, codes.CONNECTION_REFUSED)
 """The errors of a path that works, to a server that does not."""
-SERVER_ABSENT = (codes.CONTAINER_NOT_RUNNING, codes.CONTAINER_START_FAILED, codes.SERVER_GONE)
+SERVER_FAULTS = (
+    *SERVER_NOT_READY,
+    codes.CONTAINER_NOT_RUNNING,
+    codes.CONTAINER_START_FAILED,
+    codes.REQUESTS_UNREAD,
+    codes.SERVER_GONE,
+    codes.SERVER_UNREADY,
+)
+"""The errors of a connection whose subject is the server."""
 RESOLVER_FAULTS = (codes.DNS_DOCKER_UPSTREAM_FAILED,)
 """The findings that the containers in `Finding.affected_ids` cannot resolve external names."""
 
@@ -33,8 +41,11 @@ class _FailedConnection(NamedTuple):
     error: Finding
     client_ids: frozenset[str]
     """The client, its own clients, and so on. A deeper connection has more clients."""
-    is_measured: bool
-    """False if new connections work, so that only the flows show the error."""
+
+    @property
+    def is_inferred(self) -> bool:
+        """Return whether only the flows show the error. An idle client has not followed its server either."""
+        return self.error.has_code(codes.SERVER_MOVED)
 
 
 def attribute_to_server(result: CheckResult) -> CheckResult:
@@ -65,13 +76,11 @@ def link_dependencies(
     failed, untested = [], []
     for dependency, result in judged:
         client_ids = _list_clients([dependency.client_id], dependencies)
-        if (error := _find_error(result)) is not None:
-            failed.append(_FailedConnection(dependency, error, client_ids, is_measured=True))
-        elif dependency.findings:
-            failed.append(_FailedConnection(dependency, dependency.findings[0], client_ids, is_measured=False))
+        if (error := _find_error(dependency, result)) is not None:
+            failed.append(_FailedConnection(dependency, error, client_ids))
         else:
             untested += [finding for finding in result.findings if finding.has_code(codes.ADDRESS_NOT_TESTED)]
-    failed.sort(key=lambda connection: (not connection.is_measured, -len(connection.client_ids)))
+    failed.sort(key=lambda connection: (connection.is_inferred, -len(connection.client_ids)))
     linked, causes = list(findings), []
     for connection in failed:
         dependency, error = connection.dependency, connection.error
@@ -81,20 +90,20 @@ def link_dependencies(
         qualifier = _choose_qualifier(error, dependency, symptoms, findings)
         cause = _describe_cause(connection, symptoms, qualifier, findings, directory)
         deeper = next((other for other in failed if _is_behind(other, connection)), None)
-        causes.append(cause if deeper is None else _explain(cause, deeper.error, qualifier))
+        causes.append(cause if deeper is None else _explain(cause, deeper.error))
         explained = _list_symptoms(connection, linked, dependencies)
         linked = [
-            _explain(finding, error, qualifier) if finding in explained else finding
+            _explain(finding, error, is_starting=qualifier is Qualifier.STARTING) if finding in explained else finding
             for finding in linked
             if not (_is_repeated_by(finding, error) or (finding in explained and finding.has_code(*WAITING)))
         ]
     return [*causes, *_link_suspects(linked, dependencies), *untested]
 
 
-def _find_error(result: CheckResult) -> Finding | None:
+def _find_error(dependency: DependencyObservations, result: CheckResult) -> Finding | None:
     """Return the error of a connection. The kernel of a hung server still completes handshakes, which is a warning."""
     hung = (row for row in result.findings if row.has_code(codes.SERVER_NOT_ACCEPTING, codes.REQUESTS_UNREAD))
-    return next(iter([*result.errors, *hung]), None)
+    return next(iter([*result.errors, *hung, *dependency.findings]), None)
 
 
 def _list_clients(container_ids: Iterable[str], dependencies: Sequence[DependencyObservations]) -> frozenset[str]:
@@ -125,7 +134,7 @@ def _list_symptoms(
 def _is_behind(deeper: _FailedConnection, connection: _FailedConnection) -> bool:
     """Return whether the server of a connection may fail because of a deeper connection. A cycle has no deeper end."""
     return (
-        deeper.is_measured
+        not deeper.is_inferred
         and not deeper.dependency.may_be_optional
         and connection.error.has_code(*FAILURES)
         and connection.client_ids < deeper.client_ids
@@ -143,7 +152,9 @@ def _describe_cause(
     """Return the finding about a failed connection. Its subject is the server, a host, or else the client."""
     dependency, error = connection.dependency, connection.error
     failures = [symptom for symptom in symptoms if not symptom.has_code(*WAITING)]
-    if error.has_code(*SERVER_ABSENT, *SERVER_NOT_READY, codes.REQUESTS_UNREAD):
+    affected = {dependency.client_id, *(id_ for failure in failures for id_ in failure.container_ids)}
+    if error.has_code(*SERVER_FAULTS):
+        affected |= dependency.server_ids | error.container_ids
         server = ContainerRef(min(dependency.server_ids, default=""), dependency.server)
         subject = directory.subject_of(replace(error, container=error.container or server))
     elif any(_is_repeated_by(finding, error) for finding in findings):
@@ -158,7 +169,7 @@ def _describe_cause(
         container=None,
         qualifiers=frozenset({qualifier}),
         subject=subject,
-    ).affecting(dependency.client_id, *(id_ for failure in failures for id_ in failure.container_ids))
+    ).affecting(*affected)
 
 
 def _link_suspects(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Finding]:
@@ -178,7 +189,7 @@ def _link_suspects(findings: Sequence[Finding], dependencies: Sequence[Dependenc
         for symptom in _list_failures(client_ids, linked, dependencies):
             if not symptom.explained_by:
                 linked[index] = as_cause_of(linked[index], symptom)
-                linked[linked.index(symptom)] = replace(symptom, explained_by=suspect.code)
+                linked[linked.index(symptom)] = _explain(symptom, suspect)
     return linked
 
 
@@ -195,10 +206,10 @@ def _is_repeated_by(finding: Finding, error: Finding) -> bool:
     return finding.cause == error.cause  # the reader would get the same line twice
 
 
-def _explain(symptom: Finding, error: Finding, qualifier: Qualifier) -> Finding:
+def _explain(symptom: Finding, error: Finding, *, is_starting: bool = False) -> Finding:
     """Return a symptom without its own fix, which would blame the application."""
     explained = replace(symptom, remedy="", fix_command="", explained_by=symptom.explained_by or error.code)
-    return explained.qualified_if(qualifier is Qualifier.STARTING, qualifier)
+    return explained.qualified_if(is_starting, Qualifier.STARTING)
 
 
 def _choose_qualifier(

@@ -105,6 +105,8 @@ class Sender:
         self._failing_since: dict[FaultKey, float] = {}
         self._well_since: dict[str, float] = {}
         """By the ID of an open incident."""
+        self._takes_over = False
+        """Another host has failed to deliver a message, so the faults of the first round have already lasted."""
         self._last_round_at = -inf
         self._next_round_at = inf
         self._triggered_round_at = inf
@@ -125,6 +127,8 @@ class Sender:
             self._last_survey, self._failing_since, self._well_since = Survey(), {}, {}
             self._next_round_at = self._triggered_round_at = inf
         elif not before.issuperset(self.elected_for):
+            messaged = [name for name in self.elected_for if receivers[name].format is not ReceiverFormat.HEARTBEAT]
+            self._takes_over = not before and any(row.get(name) for row in remote.values() for name in messaged)
             self.record_change(now)
 
     def record_change(self, now: float) -> None:
@@ -151,7 +155,8 @@ class Sender:
         """Return the deliveries that are due, and schedule a round for those that must wait."""
         survey.keep_forgotten_hosts(self._last_survey)
         self._last_survey, began_at = survey, self._last_round_at
-        self._failing_since = self._date_faults(survey, began_at)
+        self._failing_since = self._date_faults(survey, began_at - HOLD_S if self._takes_over else began_at)
+        self._takes_over = False
         self._well_since = {
             id_: self._well_since.get(id_, began_at)
             for id_, incident in self._state.incidents().items()

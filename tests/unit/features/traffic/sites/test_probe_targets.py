@@ -34,3 +34,15 @@ def test_a_catch_all_router_is_requested_only_inside_the_network(service: dict[s
     catch_all = member(3, "shop", {"http.routers.all.rule": "HostRegexp(`.+`)", **service})
     [described] = describe_proxy(table_of(proxy, site, catch_all), SETTINGS, proxy, is_outdated=False).sites
     assert described.has_catch_all == is_compared
+
+
+def test_a_site_has_the_login_servers_of_its_chains() -> None:
+    labels = {
+        "http.routers.a.rule": "Host(`a.test`)",
+        "http.routers.a.middlewares": "both",
+        "http.middlewares.both.chain.middlewares": "sso,other@file",
+        "http.middlewares.sso.forwardauth.address": "http://authelia:9091/api/verify",
+    }
+    proxy = member(1, "edge", {})
+    [site] = describe_proxy(table_of(proxy, member(2, "shop", labels)), SETTINGS, proxy, is_outdated=False).sites
+    assert site.login_urls == ["http://authelia:9091/api/verify"]
