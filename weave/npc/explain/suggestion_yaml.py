@@ -108,7 +108,7 @@ def _abbreviate_names(names: Sequence[str]) -> str:
 # YAML
 
 
-class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
+class _Dumper(yaml.CSafeDumper):  # type: ignore[misc]
     """A dumper that also quotes the strings that only kubectl reads as a boolean or a number, such as `y` and `1e3`."""
 
 
