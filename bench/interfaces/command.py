@@ -36,6 +36,7 @@ PUBLISHES_ROWS = True
 BASELINE = "7845a60"
 """Release 3.1.0."""
 NO_BASELINE = "none"
+PUBLISHED_BUDGET_FACTOR = 3
 SETTLE_S = 3.0
 """The time in which the hosts exchange new containers and the states of backends."""
 
@@ -51,7 +52,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--sizes", type=int, nargs="+", default=[40, 400], help="containers on both hosts together")
     parser.add_argument("--baseline", default=BASELINE, metavar="COMMIT", help=f"or `{NO_BASELINE}`")
     parser.add_argument("--rounds", type=int, default=5, help="maximum samples of a row")
-    parser.add_argument("--budget", type=float, default=1.5, help="seconds after which a row starts no further round")
+    parser.add_argument("--budget", type=float, default=0.5, help="seconds after which a row starts no further round")
     add_docker_options(parser)
 
 
@@ -132,7 +133,7 @@ class Sampler:
         print(title, file=sys.stderr, flush=True)
         in_parallel(Network.wait_until_quiet, self._networks.values())
         sides = list(self._networks) if case.size <= case.interface.max_baseline_size else [CURRENT]
-        deadline = time.monotonic() + self._budget_s
+        deadline = time.monotonic() + self._budget_s * (PUBLISHED_BUDGET_FACTOR if case.interface.is_published else 1)
         for _ in range(self._rounds):
             for side in sides.copy():
                 try:

@@ -11,12 +11,12 @@ from statistics import median
 
 from bench.framework.report import AT_MOST, Result, Row, Verdict, table
 from bench.interfaces.catalog import Interface
-from bench.interfaces.network import Sample
+from bench.interfaces.network import QUIET_CPU_SHARE, Sample
 
 MINIMAL_SIZE = 4
 FACTOR = 10
 MIN_CPU_MS = 10.0
-"""The growth of a shorter CPU time is noise: the daemons' background work needs as much."""
+"""The resolution of the CPU time of a daemon's children."""
 CURRENT = "weave"
 
 
@@ -89,7 +89,8 @@ def _goal(case: Case, baseline: Sample | None, healthy: Sample | None) -> float 
 
 
 def _growth(larger: Sample, smaller: Sample) -> float:
-    return max(larger.value / smaller.value, larger.daemons_cpu_ms / max(smaller.daemons_cpu_ms, MIN_CPU_MS))
+    noise_ms = max(MIN_CPU_MS, QUIET_CPU_SHARE * smaller.value)
+    return max(larger.value / smaller.value, larger.daemons_cpu_ms / max(smaller.daemons_cpu_ms, noise_ms))
 
 
 @dataclass(slots=True)

@@ -29,7 +29,7 @@ def test_the_worst_gap_comes_first_and_a_broken_check_is_compared_with_the_healt
 
 
 def test_the_start_of_a_command_does_not_hide_the_growth_of_the_daemons():
-    current = {case("weave ps", 40): [Sample(1000, 980, 20)], case("weave ps", 400): [Sample(3000, 1000, 2000)]}
+    current = {case("weave ps", 40): [Sample(1000, 900, 100)], case("weave ps", 400): [Sample(3000, 1000, 2000)]}
     result = summarize("interfaces", current, {}, "none", [])
-    assert result.last_line().endswith("growth=100 goal<=10 short")
+    assert result.last_line().endswith("growth=20 goal<=10 short")
     assert "400 containers" in result.as_text().splitlines()[1]
