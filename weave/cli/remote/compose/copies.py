@@ -6,10 +6,11 @@ import json
 import os
 import stat
 import tarfile
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from copy import copy
 from functools import cached_property
-from pathlib import Path
+from pathlib import Path, PurePath
 
 from weave.cli.remote.compose import host_file
 from weave.cli.remote.compose.host import format_model
@@ -54,13 +55,17 @@ class Bundler:
     def build(self, host: str, active: Collection[str], attributes: Mapping[str, Attributes]) -> Release:
         """Return a host's release. `attributes` has the owners and modes of the copies that the host uses now."""
         model, services = self._project.model, self._project.placement[host]
-        uses = list(host_file.list_file_uses(model, services))
-        copied = [use for use in uses if not use.is_writable and use.source in self._copied_sources]
+        copied = list(filter(self._is_copied, host_file.list_file_uses(model, services)))
         self.notes[host] = []
         digests: dict[str | VariableFile, str] = {}
-        for name in sorted({use.source for use in copied}):
-            slots = [use.key for use in copied if use.source == name]
-            own = self._omit_private_files(host, name)
+        slots_by_source = defaultdict(list)
+        for use in copied:
+            slots_by_source[use.source].append(use.key)
+        private = (
+            self._index_private_files(services) if any(self.paths[use.source].is_directory for use in copied) else {}
+        )
+        for name, slots in sorted(slots_by_source.items()):
+            own = self._omit_private_files(host, name, private.get(self.paths[name].resolved, ()))
             entries = [_keep_attributes(entry, slots, attributes) for entry in own]
             digests[name] = self._add_copy(entries)
             if any(kept.mode != local.mode for (kept, _), (local, _) in zip(entries, own, strict=True)):
@@ -72,21 +77,24 @@ class Bundler:
             header = _file_header("", content, file.mode)
             header.uid, header.gid = file.uid, file.gid
             digests[file] = self._add_copy([(header, content)])
-        sent = {use: self._add_writable_file(use, attributes) for use in uses if self._is_sent(use)}
-        facts = {
-            name: ServiceFacts(
-                depends_on=self._project.services[name].get("depends_on", {}),
-                copied={use.slot: use.source for use in copied if use.service == name},
-                files={use.source: file for use, file in sent.items() if use.service == name},
-            )
-            for name in services
-        }
+        facts = {name: self._collect_facts(name, attributes) for name in services}
         return Release(host_file.build_host_file(self._project, host, active, digests), facts)
 
     def list_copied_names(self) -> dict[str, set[str]]:
         """Return the names of the entries of each source that a built release copies."""
         entries = self._entries_by_source
         return {name: {header.name for header, _ in entries[name]} for name in self._copied_sources & entries.keys()}
+
+    def _collect_facts(self, service: str, attributes: Mapping[str, Attributes]) -> ServiceFacts:
+        uses = list(host_file.list_file_uses(self._project.model, [service]))
+        return ServiceFacts(
+            depends_on=self._project.services[service].get("depends_on", {}),
+            copied={use.slot: use.source for use in uses if self._is_copied(use)},
+            files={use.source: self._add_writable_file(use, attributes) for use in uses if self._is_sent(use)},
+        )
+
+    def _is_copied(self, use: FileUse) -> bool:
+        return not use.is_writable and use.source in self._copied_sources
 
     def _is_sent(self, use: FileUse) -> bool:
         path = self.paths[use.source]
@@ -104,10 +112,15 @@ class Bundler:
         self.copies[digest] = entries
         return digest
 
-    def _omit_private_files(self, host: str, source: str) -> list[Entry]:
-        root = self.paths[source].resolved
-        private = self._list_private_files(self._project.placement[host]) if self.paths[source].is_directory else ()
-        inside = {f"/{path.relative_to(root)}" for path in private if root in path.parents}
+    def _index_private_files(self, services: Collection[str]) -> Mapping[PurePath, set[str]]:
+        """Return the private files below each directory, in the form that the names of entries have."""
+        index: defaultdict[PurePath, set[str]] = defaultdict(set)
+        for path in self._list_private_files(services):
+            for parent in path.parents:
+                index[parent].add(f"/{path.relative_to(parent)}")
+        return index
+
+    def _omit_private_files(self, host: str, source: str, inside: Collection[str]) -> list[Entry]:
         entries = self._read_source(source)
         self.notes[host] += (
             f"leave out {source}{header.name}, which may have secrets of other hosts"

@@ -1,12 +1,13 @@
 """Find the risks of a plan: the starts that would separate a service from its data or its files. No I/O."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
+from functools import cached_property
 from hashlib import sha256
 from pathlib import PurePath
 
-from weave.cli.remote.compose.host_file import LocalPath, list_file_uses, overlaps
+from weave.cli.remote.compose.host_file import LocalPath, PathIndex, list_file_uses
 from weave.cli.remote.compose.places import (
     Places,
     is_anonymous,
@@ -17,7 +18,7 @@ from weave.cli.remote.compose.places import (
     list_retired,
     overlaps_any,
 )
-from weave.cli.remote.compose.release import Release, as_path, is_copy, is_data_mount, is_path
+from weave.cli.remote.compose.release import Release, as_path, is_copy, is_data_mount
 from weave.cli.remote.compose.state import FILLED, MISSING, HostState, Place
 
 _EMPTY_FILE = sha256().hexdigest()
@@ -33,7 +34,7 @@ class Risk:
     """`--move-data` would bring the data to the service."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Guard:
     """Compares the desired releases with the places. Only the reachable hosts have a release and a state."""
 
@@ -45,7 +46,7 @@ class Guard:
 
     def list_risks(self, host: str, service: str) -> Iterator[Risk]:
         """Yield the reasons why a service would start on a host without the data that it has had."""
-        own = sorted(place for place in self.places[host] if place.service == service)
+        own = self.list_places(host, service)
         messages = [self._check_place(host, place) for place in own]
         has_run = any(container.uptime_s is not None for container in self.states[host].containers_of(service))
         is_new = not own and not has_run
@@ -58,11 +59,28 @@ class Guard:
         messages += self._list_retired_mounts(host, service)
         yield from (Risk(service, message) for message in messages if message)
 
+    def list_places(self, host: str, service: str) -> list[Place]:
+        """Return the places of a service on a host."""
+        return [place for other, place in self._places_by_service[service] if other == host]
+
+    @cached_property
+    def _places_by_service(self) -> Mapping[str, list[tuple[str, Place]]]:
+        return self._index_places(lambda place: place.service)
+
+    @cached_property
+    def _places_by_source(self) -> Mapping[str, list[tuple[str, Place]]]:
+        return self._index_places(lambda place: place.source)
+
+    def _index_places(self, key: Callable[[Place], str]) -> Mapping[str, list[tuple[str, Place]]]:
+        index = defaultdict(list)
+        for host, places in sorted(self.places.items()):
+            for place in sorted(places):
+                index[key(place)].append((host, place))
+        return index
+
     def _has_left_movable_data(self, service: str) -> bool:
-        left = (host for host in self.states if service not in self.placement[host])
-        return any(
-            place.service == service and is_movable(place.source) for host in left for place in self.places[host]
-        )
+        left = [host for host in self.states if service not in self.placement[host]]
+        return any(host in left and is_movable(place.source) for host, place in self._places_by_service[service])
 
     def _list_retired_mounts(self, host: str, service: str) -> Iterator[str]:
         state = self.states[host]
@@ -94,23 +112,26 @@ class Guard:
         """Yield the data that the service has left on other hosts, or that it has had under another name."""
         desired = list_desired(self.releases[host], service, self.states[host])
         sources = {place.source for place in desired if place.source}
-        for other, places in sorted(self.places.items()):
-            listed = self.placement.get(other, ())
-            used = {place.source for place in places if place.service in listed}
-            for place in sorted(places):
-                where = f"{other} in {self._describe(other, place.source)}"
-                if place.service == service:
-                    is_new_replica = is_new and not self._were_approved_together(service, host, other)
-                    if other != host and (is_new_replica or service not in listed):
-                        yield f"is on {where}"
-                elif is_new and not place.service and desired:
-                    yield f"may be on {other}" if other != host else f"{host} may have lost"
-                elif is_new and place.source in sources and other == host and is_gone(place, self.states[host]):
-                    yield f"was on {where}"
-                elif is_new and place.source in sources - used and other != host:
+        related = {*self._places_by_service[service], *self._places_by_service[""]}
+        related.update(*(self._places_by_source[source] for source in sources if is_new))
+        for other, place in sorted(related):
+            where = f"{other} in {self._describe(other, place.source)}"
+            if place.service == service:
+                is_new_replica = is_new and not self._were_approved_together(service, host, other)
+                if other != host and (is_new_replica or service not in self.placement.get(other, ())):
                     yield f"is on {where}"
+            elif is_new and not place.service and desired:
+                yield f"may be on {other}" if other != host else f"{host} may have lost"
+            elif is_new and place.source in sources and other == host and is_gone(place, self.states[host]):
+                yield f"was on {where}"
+            elif is_new and place.source in sources and other != host and not self._is_used(other, place.source):
+                yield f"is on {where}"
         if is_new and desired:
             yield from (f"may be on the skipped host {other}" for other in self.placement if other not in self.states)
+
+    def _is_used(self, host: str, source: str) -> bool:
+        listed = self.placement.get(host, ())
+        return any(other == host and place.service in listed for other, place in self._places_by_source[source])
 
     def _were_approved_together(self, service: str, *hosts: str) -> bool:
         """Return whether one unfinished deployment was about to start replicas of a service on these hosts."""
@@ -123,17 +144,25 @@ class Guard:
     def _list_split_volumes(self, host: str, service: str) -> Iterator[str]:
         """Describe each volume that a new service would share with a service of another host."""
         for mount in self.releases[host].mounts_of(service).values():
-            hosts: defaultdict[str, list[str]] = defaultdict(list)
-            is_written = False
-            for other_host, release in self.releases.items():
-                for name in release.active:
-                    shared = [other for other in release.mounts_of(name).values() if other.source == mount.source]
-                    is_written |= any(other.stores_data for other in shared)
-                    if shared:
-                        hosts[name].append(other_host)
-            if mount.is_host_local and is_written and len(set(map(tuple, hosts.values()))) > 1:
-                users = " and ".join(f"{name} on {', '.join(hosts[name])}" for name in sorted(hosts))
+            if mount.is_host_local and (users := self._split_sources.get(mount.source)):
                 yield f"{users} would not share {mount.source}, because each host has its own copy"
+
+    @cached_property
+    def _split_sources(self) -> dict[str, str]:
+        """Describe the users of each writable source whose services run on different hosts."""
+        users: defaultdict[str, defaultdict[str, dict[str, None]]] = defaultdict(lambda: defaultdict(dict))
+        written = set()
+        for host, release in self.releases.items():
+            for name in release.active:
+                for mount in release.mounts_of(name).values():
+                    users[mount.source][name][host] = None
+                    if mount.stores_data:
+                        written.add(mount.source)
+        return {
+            source: " and ".join(f"{name} on {', '.join(hosts[name])}" for name in sorted(hosts))
+            for source, hosts in users.items()
+            if source in written and len(set(map(tuple, hosts.values()))) > 1
+        }
 
     def _describe(self, host: str, source: str) -> str:
         if not source:
@@ -149,22 +178,11 @@ def describe_refusal(risks: Collection[Risk]) -> str:
     return f"{'; '.join(dict.fromkeys(risk.message for risk in risks))}. Nothing was changed; {', or '.join(fixes)}"
 
 
-def list_deployed_files(state: HostState) -> dict[str, str]:
-    """Return the SHA-256 of the operator's version of each writable file. An unfinished deployment may have sent it."""
-    files = dict(state.record.files)
-    for facts in state.get_release(state.record.pending).facts.values():
-        for source, file in facts["files"].items():
-            if state.content_of(as_path(source)) == file["sha256"]:
-                files[as_path(source)] = file["sha256"]
-    return files
-
-
 def compare_writable_files(release: Release, service: str, state: HostState) -> tuple[list[str], list[str]]:
     """Return the writable files to send, and those that both the operator and the host have changed."""
-    deployed = list_deployed_files(state)
     outdated, conflicting = [], []
     for source, file in release.facts[service]["files"].items():
-        on_host, last = state.content_of(as_path(source)), deployed.get(as_path(source))
+        on_host, last = state.content_of(as_path(source)), state.deployed_files.get(as_path(source))
         if on_host == file["sha256"]:
             continue
         if on_host in (MISSING, last):
@@ -196,17 +214,20 @@ def list_file_risks(
             )
 
 
-def list_new_copies(release: Release, service: str, state: HostState) -> list[str]:
-    """Return the sources whose path on the host a copy replaces for the first time."""
-    sources = sorted(set(release.facts[service]["copied"].values()))
-    return [source for source in sources if state.resolve(as_path(source)) not in state.record.copied]
+def list_new_copies(release: Release, services: Iterable[str], state: HostState) -> list[tuple[str, str, str]]:
+    """Return the service, the source and the host's path of each copy that replaces that path for the first time."""
+    uses = [(name, source) for name in services for source in sorted(set(release.facts[name]["copied"].values()))]
+    paths = {source: state.resolve(as_path(source)) for _, source in uses}
+    replaced = set(state.record.copied)
+    return [(name, source, paths[source]) for name, source in uses if paths[source] not in replaced]
 
 
-def find_hidden_file(
-    path: str, host_names: Set[str], copied_names: Set[str], places: Collection[Place], state: HostState
-) -> str:
+def index_written_paths(places: Iterable[Place], state: HostState) -> PathIndex:
+    """Return the paths in the project's directory in which services have had data."""
+    return PathIndex(PurePath(state.resolve(place.source)) for place in places if place.source.startswith("."))
+
+
+def find_hidden_file(path: str, host_names: Set[str], copied_names: Set[str], written: PathIndex) -> str:
     """Return a host's file that a copy would hide: a service's data, or a file that the copy lacks."""
-    written = [state.resolve(place.source) for place in places if is_path(place.source) and place.source[0] == "."]
-    has_had_writer = any(overlaps(PurePath(path), PurePath(source)) for source in written)
-    hidden = host_names if has_had_writer else host_names - copied_names
+    hidden = host_names if written.overlaps(PurePath(path)) else host_names - copied_names
     return path + min(hidden) if hidden else ""

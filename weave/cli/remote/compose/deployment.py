@@ -30,7 +30,7 @@ from weave.cli.remote.compose.mover import Mover
 from weave.cli.remote.compose.moves import Move
 from weave.cli.remote.compose.plan import CreateNetwork, Intent, Plan, Step, begin_record, commit_record, make_plan
 from weave.cli.remote.compose.project import Project
-from weave.cli.remote.compose.release import Release, as_path
+from weave.cli.remote.compose.release import Release
 from weave.cli.remote.compose.state import Container, HostState, Record, Registry
 from weave.errors import EnvironmentFailure, LocalError
 
@@ -181,12 +181,17 @@ class Deployment:
             click.echo(f"forced: {risk.message}")
 
     def _list_hidden_files(self, plan: Plan, target: Target, states: States) -> Iterator[Risk]:
-        for host, service in plan.changes:
-            release, state = plan.releases[host], states[host]
-            for source in data_guard.list_new_copies(release, service, state) if service in release.active else ():
-                path, copied = state.resolve(as_path(source)), target.copied_names.get(source)
-                names = self._hosts[host].list_files(path, len(copied) + 1 if copied else MAX_FILES)
-                if hidden := data_guard.find_hidden_file(path, names, copied or names, plan.places[host], state):
+        for host, release in plan.releases.items():
+            state = states[host]
+            changed = [service for service in release.active if (host, service) in plan.changes]
+            uses = data_guard.list_new_copies(release, changed, state)
+            limits = {path: len(target.copied_names.get(source, ())) + 1 for _, source, path in uses}
+            limits |= {path: MAX_FILES for _, source, path in uses if not target.copied_names.get(source)}
+            files = self._hosts[host].list_files(limits) if limits else {}
+            written = data_guard.index_written_paths(plan.places[host], state)
+            for service, source, path in uses:
+                copied = target.copied_names.get(source) or files[path]
+                if hidden := data_guard.find_hidden_file(path, files[path], copied, written):
                     yield Risk(
                         service,
                         f"{host} would mount your {source}, and hide the host's file {hidden!r} "

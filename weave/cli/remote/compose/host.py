@@ -16,8 +16,10 @@ own, so it finishes without ssh. Each step first verifies the owner, so a deploy
 
 import json
 import re
+from collections import defaultdict
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import batched
 from typing import Any
 
 from weave.api.check import CheckReport
@@ -45,6 +47,8 @@ from weave.errors import EnvironmentFailure
 from weave.model.deployments import LEASE_S, PROJECTS
 
 LOG_LINES = 20
+MAX_PATHS_PER_COMMAND = 250
+"""ssh passes a command as one argument, which Linux limits to 128 KiB."""
 
 _FUNCTIONS = f"""
 name=$1; shift; link={PROJECTS}/$name; directory=$(readlink "$link") || directory=$link
@@ -148,8 +152,12 @@ if command -v iptables-save >/dev/null; then iptables-save; fi
 if command -v nft >/dev/null; then nft --stateless --terse list ruleset; fi
 """
 _LIST_FILES = """
-if [ -d "$1" ]; then cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2"
-elif [ -e "$1" ]; then echo .; fi
+while [ $# -gt 0 ]; do
+    printf '\\0%s\\n' $#
+    if [ -d "$1" ]; then (cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2")
+    elif [ -e "$1" ]; then echo .; fi
+    shift 2
+done
 """
 _VALIDATE = f'{_FUNCTIONS} directory=$1; compose - config --hash "*"'
 _LOCK = f"""{_FUNCTIONS}
@@ -307,10 +315,15 @@ class ProjectHost:
         """Return the output of `iptables-save` and `nft list ruleset`."""
         return self.ssh.read("read the firewall rules", _LIST_RULES)
 
-    def list_files(self, path: str, limit: int) -> set[str]:
-        """Return the names of some files of a path, in the form that the entries of a copy have."""
-        files = self.ssh.read(f"list the files in {path}", _LIST_FILES, path, str(limit))
-        return {file.removeprefix(".") for file in files.splitlines()}
+    def list_files(self, limits: Mapping[str, int]) -> dict[str, set[str]]:
+        """Return a limited number of the files of each path, in the form that the entries of a copy have."""
+        files = {}
+        for paths in batched(limits, MAX_PATHS_PER_COMMAND, strict=False):
+            arguments = (argument for path in paths for argument in (path, str(limits[path])))
+            listings = self._read_sections("list the files that copies would hide", _LIST_FILES, *arguments)
+            for path, listing in zip(paths, listings.values(), strict=True):
+                files[path] = {file.removeprefix(".") for file in listing.splitlines()}
+        return files
 
     def validate(self, release: Release) -> dict[str, str]:
         """Let the host's Compose load a release, and return its configuration hash of each service."""
@@ -516,10 +529,12 @@ def _parse_attributes(sections: Mapping[str, str], release: Release) -> dict[str
     for line in sections.get("checksums", "").split("\n"):
         checksum, _, path = line.partition("  ")
         checksums[path.replace("\\\\", "\\") if line.startswith("\\") else path] = checksum.removeprefix("\\")
+    slots = defaultdict(list)
+    for slot, digest in release.list_copies().items():
+        slots[digest].append(slot)
     entries = re.findall(r"^(\d+) (\d+) (\d+) files/([0-9a-f]+)(.*)$", sections.get("owners", ""), re.MULTILINE)
     return {
         slot + name: Attributes(checksums.get(f"files/{digest}{name}", ""), int(uid), int(gid), int(mode, 8) & 0o777)
-        for slot, used in release.list_copies().items()
         for uid, gid, mode, digest, name in entries
-        if digest == used
+        for slot in slots[digest]
     }

@@ -7,7 +7,7 @@ named by its digest, so an upload never changes a file that a running container 
 import hashlib
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import PurePath
@@ -134,23 +134,29 @@ def list_writable_sources(project: Project) -> set[str]:
     return mounts | {unescape(option["device"]) for option in options if "bind" in option.get("o", "")}
 
 
-def overlaps(path: PurePath, other: PurePath) -> bool:
-    """Return whether one of two paths contains the other."""
-    return path.is_relative_to(other) or other.is_relative_to(path)
+class PathIndex:
+    """Some paths, among which a search for an overlap takes constant time."""
+
+    def __init__(self, paths: Iterable[PurePath]) -> None:
+        self._paths = set(paths)
+        self._parents = {parent for path in self._paths for parent in path.parents}
+
+    def overlaps(self, path: PurePath) -> bool:
+        """Return whether a path contains one of the paths, or lies in one."""
+        return path in self._parents or not self._paths.isdisjoint((path, *path.parents))
 
 
 def select_copied_sources(project: Project, directory: PurePath, paths: Mapping[str, LocalPath]) -> set[str]:
     """Return the sources that exist in the project's `directory`, and that overlap no writable mount."""
-    writable = [
+    writable = PathIndex(
         form
         for source in list_writable_sources(project)
         for form in (paths[source].absolute, paths[source].resolved)
         if form.is_relative_to(directory) or not PurePath(source).is_absolute()  # `/:/host` is not the project's data
-    ]
+    )
 
     def is_copied(path: LocalPath) -> bool:
-        forms = (path.absolute, path.resolved)
-        has_writer = any(overlaps(form, other) for form in forms for other in writable)
+        has_writer = writable.overlaps(path.absolute) or writable.overlaps(path.resolved)
         return (path.is_file or path.is_directory) and path.resolved.is_relative_to(directory) and not has_writer
 
     return {use.source for use in list_file_uses(project.model, project.services) if is_copied(paths[use.source])}
@@ -163,7 +169,7 @@ def build_host_file(
 
     Only inactive services keep their profiles, so the host needs no COMPOSE_PROFILES.
     """
-    names = project.placement[host]
+    names = dict.fromkeys(project.placement[host])
     model: dict[str, Any] = {"services": {}}
     for name in names:
         service = model["services"][name] = _cut_service(project.services[name], names, digests)

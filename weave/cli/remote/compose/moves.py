@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from weave.api.text.formatting import format_size
-from weave.cli.remote.compose.data_guard import list_deployed_files
 from weave.cli.remote.compose.host_file import LocalPath
 from weave.cli.remote.compose.places import (
     Places,
@@ -215,7 +214,7 @@ def predict_states(states: Mapping[str, HostState], moves: Iterable[Move]) -> di
         contents, files = dict.fromkeys(move.sources, FILLED), {}
         if (origin := states.get(move.origin)) is not None:
             contents |= _select_moved(origin.contents, move)
-            files = _select_moved(list_deployed_files(origin), move)
+            files = _select_moved(origin.deployed_files, move)
         retired = [source for source in state.record.moved if not overlaps_any(source, move.sources)]
         after[move.host] = replace(
             state,

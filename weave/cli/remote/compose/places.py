@@ -120,9 +120,12 @@ def attach_anonymous_volumes(release: Release, places: Collection[Place], state:
 
     A volume that is missing, or that is one of several replicas', stays unmounted, so the data guard reports it.
     """
-    for service in release.services:
+    anonymous = defaultdict(list)
+    for place in places:
+        if is_anonymous(place.source) and place.service in release.services:
+            anonymous[place.service].append(place)
+    for service, own in sorted(anonymous.items()):
         mounts = release.mounts_of(service)
-        own = [place for place in places if place.service == service and is_anonymous(place.source)]
         volumes = {
             place.target: place.source
             for place in own

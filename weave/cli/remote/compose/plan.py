@@ -7,6 +7,7 @@
 3. The executor's commit makes the release the current one.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -204,7 +205,7 @@ def begin_record(plan: Plan, host: str, state: HostState, registry: Registry) ->
         host=host,
         registry=registry,
         pending=pending,
-        files=data_guard.list_deployed_files(state),
+        files=state.deployed_files,
         moved=sorted(moved.union(record.moved)),
     )
 
@@ -260,20 +261,21 @@ class _Planner:
         self._units = [
             (host, name) for host, release in self._releases.items() for name in release.active if self._concerns(name)
         ]
+        self._guard = Guard(self._releases, self._states, self._places, self._placement)
+        self._waves = list(self._list_waves())
         self._changes = self._find_changes()
         self._departed = {host: self._list_departed(host) for host in states}
 
     def plan(self) -> Plan:
-        guard = Guard(self._releases, self._states, self._places, self._placement)
-        started = [unit for unit, change in self._changes.items() if change != _KEEP]
+        started = {unit for unit, change in self._changes.items() if change != _KEEP}
         risks: list[Risk] = []
         new_places: dict[str, set[Place]] = {host: set() for host in self._states}
         for host, name in self._units:
             release, state = self._releases[host], self._states[host]
             if (host, name) in started:
                 preconditions.require_sources(host, release, name, state, self._intent.local_paths)
-                risks += guard.list_risks(host, name)
-                known = {place[:3] for place in self._places[host]}
+                risks += self._guard.list_risks(host, name)
+                known = {place[:3] for place in self._guard.list_places(host, name)}
                 new_places[host] |= {new for new in places.list_desired(release, name, state) if new[:3] not in known}
             risks += data_guard.list_file_risks(host, release, name, state, self._intent.local_paths)
         number = self._choose_number()
@@ -316,7 +318,7 @@ class _Planner:
 
     def _find_changes(self) -> dict[Unit, Change]:
         changes = {unit: change for unit in self._units if (change := self._compare(*unit))}
-        for host, name in self._order(self._units):
+        for host, name in self._ordered_units:
             for dependency, edge in self._dependencies[name].items():
                 is_replaced = changes.get((host, dependency), _KEEP).action in _REPLACING_ACTIONS
                 is_replaced |= self._was_replaced_later(host, dependency, name)
@@ -330,7 +332,7 @@ class _Planner:
     def _plan_updates(self, changes: Mapping[Unit, Change]) -> Iterator[tuple[Unit, Change]]:
         """Yield the changes that replace containers, each with its method."""
         updated = set()
-        for host, name in self._order(self._units):
+        for host, name in self._ordered_units:
             change = changes.get((host, name), _KEEP)
             if change.action not in (*_REPLACING_ACTIONS, "scale") or name in self._jobs:
                 continue
@@ -409,14 +411,21 @@ class _Planner:
             is_local = host in hosts and dependency not in self._jobs
             yield from (((other, dependency), edge) for other in ([host] if is_local else hosts))
 
-    def _order(self, units: Sequence[Unit]) -> list[Unit]:
-        return [unit for wave in self._list_waves(units) for unit in wave]
+    @property
+    def _ordered_units(self) -> list[Unit]:
+        return [unit for wave in self._waves for unit in wave]
 
-    def _list_waves(self, units: Sequence[Unit]) -> Iterator[list[Unit]]:
+    def _list_waves(self) -> Iterator[list[Unit]]:
         """Yield groups of services of one host. Each follows its dependencies, and otherwise the order of the hosts."""
-        pending = list(units)
+        pending = {unit: position for position, unit in enumerate(self._units)}
+        needs = {unit: {needed for needed, _ in self._list_needs(*unit) if needed in pending} for unit in pending}
+        dependants = defaultdict(list)
+        for unit in pending:
+            for needed in needs[unit]:
+                dependants[needed].append(unit)
+        unblocked = {unit for unit in pending if not needs[unit]}
         while pending:
-            ready = [unit for unit in pending if not self._depends_on_any(unit, pending)] or pending
+            ready = sorted(unblocked, key=pending.__getitem__) or list(pending)
             host = ready[0][0]
             wave = [unit for unit in ready if unit[0] == host]
             if self._has_changed_network(host):  # Compose can replace a network only together with all its services
@@ -424,15 +433,18 @@ class _Planner:
             else:  # a step waits for its jobs, which must not delay the check of other services
                 wave = [unit for unit in wave if unit[1] not in self._jobs] or wave
             yield wave
-            pending = [unit for unit in pending if unit not in wave]
-
-    def _depends_on_any(self, unit: Unit, others: Collection[Unit]) -> bool:
-        return any(needed in others for needed, _ in self._list_needs(*unit))
+            for unit in wave:
+                del pending[unit]
+                unblocked.discard(unit)
+                for dependant in dependants[unit]:
+                    needs[dependant].remove(unit)
+                    if not needs[dependant] and dependant in pending:
+                        unblocked.add(dependant)
 
     def _roll_out(self, started: Collection[Unit]) -> Iterator[Step]:
         departed = {host: list(names) for host, names in self._departed.items()}
         pending_moves = list(self._moves)
-        for wave in self._list_waves(self._units):
+        for wave in self._waves:
             host = wave[0][0]
             if kept := [name for _, name in wave if self._changes.get((host, name)) == _KEEP]:
                 yield Await(host, {name: self._choose_goal(name) for name in kept})
@@ -501,8 +513,8 @@ class _Planner:
         ]
         followers = [
             name
-            for name in state.current.active
-            if state.current.services[name].get("network_mode", "").partition("service:")[2] in restorable
+            for name, owner in state.current.namespace_owners.items()
+            if owner in restorable
             and name not in names
             and any(container.id in state.record.verified for container in state.containers_of(name))
         ]
@@ -525,7 +537,7 @@ class _Planner:
         return Goal.WORKING if is_serving else Goal.STARTED
 
     def _has_data(self, host: str, name: str) -> bool:
-        return any(place.service == name for place in self._places[host])
+        return bool(self._guard.list_places(host, name))
 
     def _may_conflict(self, host: str, name: str) -> bool:
         """Return False for a departed service that can serve until another host has taken it over."""

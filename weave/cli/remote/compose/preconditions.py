@@ -58,13 +58,22 @@ def require_connected_services(project: Project, host: str, state: HostState) ->
     networks = project.model.get("networks", {})
     bridges = {key for key, network in networks.items() if state.driver_of(network) == "bridge"}
     local = project.placement[host]
-    for service, other in product(local, sorted(project.services.keys() - project.unlisted - {*local})):
+    remote = sorted(project.services.keys() - project.unlisted - {*local})
+    for service, other in product(
+        _select_on_bridges(project, local, bridges), _select_on_bridges(project, remote, bridges)
+    ):
         shared = project.networks_of(service) & project.networks_of(other)
         if shared and shared <= bridges:
             raise LocalError(
                 f"{service} on {host} would not reach {other} on {', '.join(project.hosts_of(other))}, because the "
                 f"network {min(shared)} is a bridge; remove its `driver`, or attach both services to a weave network"
             )
+
+
+def _select_on_bridges(project: Project, services: Sequence[str], bridges: set[str]) -> list[str]:
+    """Return one service for each set of networks that includes a bridge."""
+    examples = {frozenset(project.networks_of(service)): service for service in reversed(services)}
+    return [service for networks, service in examples.items() if networks & bridges]
 
 
 def require_sources(

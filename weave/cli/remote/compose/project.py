@@ -5,6 +5,7 @@ The model is the output of `docker compose config`, in which each `$` is doubled
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 from weave.cli.common import suggest_similar_name
@@ -15,7 +16,7 @@ Model = Mapping[str, Any]
 EXAMPLE = "x-weave: {hosts: {home2: [db], home1: [web]}}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Project:
     """A project, with the services of each ssh destination in the order of deployment."""
 
@@ -36,7 +37,7 @@ class Project:
         """Return the rendered services."""
         return self.model.get("services") or {}
 
-    @property
+    @cached_property
     def unlisted(self) -> frozenset[str]:
         """Return the services with a profile that no host lists, which weave neither starts nor removes."""
         optional = (name for name, service in self.services.items() if service.get("profiles"))

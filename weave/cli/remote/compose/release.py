@@ -6,8 +6,8 @@ has all that a rollback needs.
 
 import posixpath
 from collections.abc import Collection, Mapping
-from copy import deepcopy
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any, TypedDict
 
 from weave.cli.remote.compose.host_file import COPIES, DIGEST_LABEL, list_file_uses, list_resources
@@ -50,7 +50,7 @@ class Mount:
     """Each host has its own copy. An absolute path, an external volume or one with a driver may be on a server."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Release:
     """A host's Compose file, with what weave knows beyond that file."""
 
@@ -65,10 +65,16 @@ class Release:
         services: Mapping[str, Model] = self.model["services"]
         return services
 
-    @property
-    def active(self) -> list[str]:
-        """Return the services that `up` starts."""
-        return [name for name, service in self.services.items() if not service.get("profiles")]
+    @cached_property
+    def active(self) -> Collection[str]:
+        """Return the services that `up` starts, in order."""
+        return dict.fromkeys(name for name, service in self.services.items() if not service.get("profiles"))
+
+    @cached_property
+    def namespace_owners(self) -> dict[str, str]:
+        """Return the owner of the network namespace of each active service that uses another service's."""
+        modes = {name: self.services[name].get("network_mode", "") for name in self.active}
+        return {name: mode.removeprefix("service:") for name, mode in modes.items() if mode.startswith("service:")}
 
     @property
     def digests(self) -> set[str]:
@@ -150,14 +156,16 @@ class Release:
 
     def with_volumes(self, service: str, volumes: Mapping[str, str]) -> Release:
         """Return this release, in which a service mounts existing volumes, by target, in place of anonymous ones."""
-        model = deepcopy(dict(self.model))
+        mounts = list(self.services[service].get("volumes", ()))
         for target, name in sorted(volumes.items()):
             escaped = target.replace("$", "$$")
-            mounts = model["services"][service].get("volumes", ())
-            others = [mount for mount in mounts if posixpath.normpath(mount["target"]) != escaped]
-            model["services"][service]["volumes"] = [*others, {"type": "volume", "source": name, "target": escaped}]
-            model.setdefault("volumes", {})[name] = {"name": name, "external": True}
-        return replace(self, model=model)
+            mounts = [mount for mount in mounts if posixpath.normpath(mount["target"]) != escaped]
+            mounts.append({"type": "volume", "source": name, "target": escaped})
+        services = {**self.services, service: {**self.services[service], "volumes": mounts}}
+        added = {name: {"name": name, "external": True} for _, name in sorted(volumes.items())}
+        return replace(
+            self, model={**self.model, "services": services, "volumes": self.model.get("volumes", {}) | added}
+        )
 
 
 def parse_release(model: Model, manifest: Model) -> Release:

@@ -1,15 +1,17 @@
 """What a host has of a project: its record, releases and containers, and what its paths contain. No I/O."""
 
 import posixpath
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from enum import StrEnum
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from weave.api.report import Report
 from weave.cli.remote.compose.project import Model
-from weave.cli.remote.compose.release import Release, is_data_mount, is_path
+from weave.cli.remote.compose.release import Release, as_path, is_data_mount, is_path
 from weave.model.deployments import release_of
 from weave.model.labels import COMPOSE_SERVICE
 
@@ -147,7 +149,7 @@ class LedgerEntry(NamedTuple):
     """The host did not have the image before."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class HostState:
     """What a host has of a project."""
 
@@ -193,7 +195,24 @@ class HostState:
 
     def containers_of(self, service: str) -> list[Container]:
         """Return the containers of a service."""
-        return [container for container in self.containers if container.service == service]
+        return list(self._containers_by_service.get(service, ()))
+
+    @cached_property
+    def _containers_by_service(self) -> Mapping[str, list[Container]]:
+        containers = defaultdict(list)
+        for container in self.containers:
+            containers[container.service].append(container)
+        return containers
+
+    @cached_property
+    def deployed_files(self) -> Mapping[str, str]:
+        """Return `Record.files`, with the files that an unfinished deployment has sent."""
+        files = dict(self.record.files)
+        for facts in self.get_release(self.record.pending).facts.values():
+            for source, file in facts["files"].items():
+                if self.content_of(as_path(source)) == file["sha256"]:
+                    files[as_path(source)] = file["sha256"]
+        return files
 
     def driver_of(self, network: Model) -> str:
         """Return the driver that a network of the Compose file has on this host. `up` creates weave networks."""
