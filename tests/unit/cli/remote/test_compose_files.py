@@ -47,6 +47,21 @@ def test_hosts_have_the_order_of_the_last_file_that_lists_them(project: Path) ->
     assert list(bundle(project, "{anna@a: [], z: [web]}", "web: {image: i}")) == ["z", "anna@a"]
 
 
+@pytest.mark.parametrize("compose", [COMPOSE, COMPOSE_5], ids=["2", "5"])
+def test_an_env_file_may_be_in_the_home_directory(
+    project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compose: Path
+) -> None:
+    install_compose(tmp_path, compose)
+    monkeypatch.setenv("HOME", str(project / "home"))
+    for name, text in {"home/a.env": "A=home\nB=home", "home/c.env": "C=home", "b.env": "B=own", ".env": "N=b"}.items():
+        write(project / name, text)
+    services = """web: {image: i, env_file: [~/a.env, "${N}.env", {path: ~/c.env, required: false}], scale: "${X:-1}"},
+        job: {image: i, env_file: ~/c.env, profiles: [tools]}, plain: {image: i}"""
+    rendered = bundle(project, "{a: [web, job, plain]}", services)["a"].model["services"]
+    environments = {name: service.get("environment") for name, service in rendered.items()}
+    assert environments == {"web": {"A": "home", "B": "own", "C": "home"}, "job": {"C": "home"}, "plain": None}
+
+
 def test_a_file_that_adds_a_host_appends_it() -> None:
     """Compose 2.40 merges the extensions of several files, whereas 2.26 replaces them."""
     model = {"x-weave": {"hosts": {"a": [], "b": [], "z": []}}}

@@ -3,7 +3,8 @@
 Compose's JSON output is no alternative: it omits `models`, and a ulimit of 0.
 """
 
-from collections.abc import Callable, Iterator
+import json
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 import yaml
@@ -43,6 +44,38 @@ def load_rendered(text: str) -> dict[str, Any]:
     """Parse the output of `docker compose config`."""
     model: dict[str, Any] = yaml.load(text, _RenderedLoader)  # noqa: S506  # a safe loader
     return model
+
+
+def find_values(node: object, key: str) -> list[object]:
+    """Return the values of a key at any depth, also in anchors."""
+    own = [node[key]] if isinstance(node, dict) and key in node else []
+    return own + [value for child in _list_children(node) for value in find_values(child, key)]
+
+
+def list_strings(node: object) -> Iterator[str]:
+    """Yield the strings of a node at any depth."""
+    if isinstance(node, str):
+        yield node
+    for child in _list_children(node):
+        yield from list_strings(child)
+
+
+def _list_children(node: object) -> Collection[object]:
+    if isinstance(node, dict):
+        return node.values()
+    return node if isinstance(node, list) else ()
+
+
+def expand_env_files(model: dict[str, Any], home: str) -> str:
+    """Return an override file that expands the `~` of each `env_file`, as Compose does only with path resolution."""
+    lines = ["services:"]
+    for name, service in model["services"].items():
+        files = [file if isinstance(file, dict) else {"path": file} for file in service.get("env_file", ())]
+        for file in files:
+            if file["path"].startswith("~/"):
+                file["path"] = home + file["path"].removeprefix("~")
+        lines.append(f"  {json.dumps(name)}: {{env_file: !override {json.dumps(files, ensure_ascii=False)}}}")
+    return "\n".join(lines)
 
 
 def normalize(model: dict[str, Any], *, creates_host_path_by_default: Callable[[], bool]) -> None:

@@ -3,10 +3,12 @@
 Compose's output names none of these files, so this module follows `include` and `extends` itself.
 """
 
-from collections.abc import Collection, Iterator
+import os
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from weave.cli.remote.compose.dialect import find_values, list_strings
 from weave.cli.remote.compose.source import EnvFiles, Source, load_documents
 
 
@@ -31,14 +33,14 @@ def list_settings_files(source: Source) -> set[Path]:
         visited.add(key)
         paths |= {file.path, file.directory / ".env"}
         for document in load_documents(file.path):
-            paths.update(_locate(source, file, _find_values(document, "env_file")))
+            paths.update(_locate(source, file, find_values(document, "env_file")))
             pending += _list_extended_files(source, file, document)
             pending += _list_included_files(source, file, document)
     return {path.resolve() for path in paths}
 
 
 def _list_extended_files(source: Source, parent: _ComposeFile, document: object) -> list[_ComposeFile]:
-    paths = _locate(source, parent, _find_values(_find_values(document, "extends"), "file"))
+    paths = _locate(source, parent, find_values(find_values(document, "extends"), "file"))
     return [_ComposeFile(path, path.parent, parent.includes) for path in paths]
 
 
@@ -56,23 +58,7 @@ def _list_included_files(source: Source, parent: _ComposeFile, document: object)
 
 def _locate(source: Source, file: _ComposeFile, node: object) -> list[Path]:
     """Return the paths that the strings of a YAML node name."""
-    return [file.directory / name for name in source.interpolate(list(_list_strings(node)), file.includes)]
-
-
-def _find_values(node: object, key: str) -> list[object]:
-    """Return the values of a key at any depth, also in anchors."""
-    own = [node[key]] if isinstance(node, dict) and key in node else []
-    return own + [value for child in _list_children(node) for value in _find_values(child, key)]
-
-
-def _list_strings(node: object) -> Iterator[str]:
-    if isinstance(node, str):
-        yield node
-    for child in _list_children(node):
-        yield from _list_strings(child)
-
-
-def _list_children(node: object) -> Collection[object]:
-    if isinstance(node, dict):
-        return node.values()
-    return node if isinstance(node, list) else ()
+    return [
+        file.directory / os.path.expanduser(name)
+        for name in source.interpolate(list(list_strings(node)), file.includes)
+    ]

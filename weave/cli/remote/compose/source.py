@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -54,17 +55,20 @@ class Source:
 
     def render(self) -> Project:
         """Return the project with its enabled services, and with the inactive services that a host lists."""
-        host_lists = [_list_hosts(document) for file in self.files for document in load_documents(file)]
+        documents = [document for file in self.files for document in load_documents(file)]
+        host_lists = list(map(_list_hosts, documents))
+        override = self._override_env_files(documents)
+        render = partial(self._run_config, [*self._options, *["--file=-"] * bool(override)], stdin=override)
         with ThreadPoolExecutor() as pool:
             listing = pool.submit(self._run_config, ["--profile=*", *self._options], "--no-consistency", "--services")
-            output = self._run_config(self._options)
+            output = render()
             model = self._load(output)
             click.echo(output.stderr, err=True, nl=False)
             inactive = set(_require_success(listing.result()).split()) - model["services"].keys()
             project = parse_project(model, host_lists)
             listed = sorted(filter(project.hosts_of, inactive))
             # Inactive services may conflict with each other, as a CPU and a GPU variant do, so each is rendered alone.
-            outputs = pool.map(lambda name: self._run_config(self._options, "--", name), listed)
+            outputs = pool.map(partial(render, "--"), listed)
             errors = {}
             for name, output in zip(listed, outputs, strict=True):
                 if output.returncode:
@@ -102,6 +106,13 @@ class Source:
 
     def _add_options(self, options: Sequence[str]) -> list[str]:
         return ["docker", "compose", *options, *(f"--env-file={file}" for file in self.env_files)]
+
+    def _override_env_files(self, documents: list[object]) -> str:
+        """Return an override file if an `env_file` is in the operator's home directory."""
+        if not any(path.startswith("~/") for path in dialect.list_strings(dialect.find_values(documents, "env_file"))):
+            return ""
+        model = self._load(self._run_config(["--profile=*", *self._options], "--no-interpolate", "--no-consistency"))
+        return dialect.expand_env_files(model, _escape(Path.home()))
 
     def _creates_host_path_by_default(self) -> bool:
         """Return what this Compose means by an omitted `create_host_path`. Its version does not determine that."""
