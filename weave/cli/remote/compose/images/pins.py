@@ -81,8 +81,9 @@ def unify_images(states: Mapping[str, HostState]) -> dict[str, dict[str, Image]]
         keys = [(state.platform, reference) for reference in image.references]
         content = next((contents[key] for key in keys if key in contents), image.content)
         contents.update({key: content for key in keys if "@" in key[1] and key not in contents})
-        declared = [container.declared_volumes for container in state.containers if container.image_id == image.id]
-        volumes = frozenset.intersection(*declared) if declared and not image.layers else frozenset()
+        containers = () if image.layers else state.containers
+        declared = [container.declared_volumes for container in containers if container.image_id == image.id]
+        volumes = frozenset.intersection(*declared) if declared else frozenset()
         return image._replace(content=content, volumes=image.volumes | volumes)
 
     return {

@@ -12,8 +12,10 @@ All hosts of one platform get one content for one name. The first of these sourc
 The result of a `Fetch` is unknown in advance, so the caller runs the fetches, reads the hosts, and plans again.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 from weave.cli.remote.compose.images.pins import (
     Pin,
@@ -150,9 +152,15 @@ class _Resolver:
         uses = [use for host, release in releases.items() for use in self._list_uses(host, release)]
         selected = [use for use in uses if not scope or use.service in scope]
         pins: dict[str, dict[str, Pin]] = {host: {} for host in releases}
+        peers = defaultdict(list)
         for use in selected:
-            peers = [other for other in selected if (other.name, other.platform) == (use.name, use.platform)]
-            if pin := self._select(use, peers):
+            peers[use.name, use.platform].append(use)
+        choices: dict[tuple[_Use, Pin | None], Pin | None] = {}
+        for use in selected:
+            key = (replace(use, service=""), self._guess(use))  # many services may share one image
+            if key not in choices:
+                choices[key] = self._select(use, peers[use.name, use.platform])
+            if pin := choices[key]:
                 self._provide(use, pin)
                 pins[use.host][use.service] = pin
         states = {
@@ -247,18 +255,20 @@ class _Resolver:
 
         An unfinished release counts, because its version may already have migrated a service's data.
         """
-        rows = [
-            (number, host, other.pin)
-            for host, state in self._states.items()
-            for number in (state.record.current, state.record.pending)
-            for other in self._list_uses(host, state.get_release(number))
-            if number is not None
-            and other.pin
-            and not other.pin.is_built
-            and (other.name, other.platform) == (use.name, use.platform)
-        ]
+        rows = self._stored_pins.get((use.name, use.platform), ())
         newest = max((number for number, _, _ in rows), default=0)
         return [(host, pin) for number, host, pin in rows if number == newest]
+
+    @cached_property
+    def _stored_pins(self) -> Mapping[tuple[str, str], Collection[tuple[int, str, Pin]]]:
+        """Return the release, the host and the pin of each pulled image, by name and platform."""
+        rows: defaultdict[tuple[str, str], dict[tuple[int, str, Pin], None]] = defaultdict(dict)
+        for host, state in self._states.items():
+            for number in (state.record.current, state.record.pending):
+                for use in self._list_uses(host, state.get_release(number)):
+                    if number is not None and use.pin and not use.pin.is_built:
+                        rows[use.name, use.platform][number, host, use.pin] = None
+        return rows
 
     def _keep_or_follow_tag(self, use: _Use, peers: Sequence[_Use], stored: Sequence[tuple[str, Pin]]) -> Pin:
         """Follow only the hosts that already run the image: a further host's tag may be of any age."""
