@@ -135,6 +135,18 @@ def test_an_unchanged_project_needs_two_commands_on_each_host(world: World, tmp_
     assert (tmp_path / "calls").read_text().split() == ["-G", "-N", "-T", "-T"]
 
 
+def test_the_number_of_commands_does_not_grow_with_the_copied_files(world: World, tmp_path: Path) -> None:
+    ssh, counts = tmp_path / "bin/ssh", []
+    write(ssh, ssh.read_text().replace("exec", f"echo >> {tmp_path}/calls; exec"), 0o755)
+    for count in (1, 10):
+        mounts = [f"./{write(world.project / str(number), '').name}:/{number}:ro" for number in range(count)]
+        place(world, "vps: [web]", f"\nname: shop\nservices: {{web: {{image: web, volumes: {mounts}}}}}")
+        calls = write(tmp_path / "calls", "")
+        up(world, "--dry-run")
+        counts.append(len(calls.read_text()))
+    assert counts[0] == counts[1]
+
+
 def test_an_interrupted_step_finishes_and_keeps_the_lock(world: World) -> None:
     place(world, "vps: [db, web]")
     slow = write(world.directory / "vps/slow", "")

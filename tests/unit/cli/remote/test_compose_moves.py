@@ -73,6 +73,13 @@ def test_a_service_moves_and_returns_and_no_copy_is_deleted(memory: MemoryWorld,
     assert first_copy < set(memory.hosts["a"].disk.values())
 
 
+def test_a_moved_service_keeps_its_image_although_the_tag_has_moved(memory: MemoryWorld) -> None:
+    memory.up({"a": {"db": DB}})
+    memory.published["app"] = "newer"
+    memory.up({"a": {}, "b": {"db": DB}}, moved=["db"])
+    assert memory.hosts["b"].containers["db"].image_id == "app"
+
+
 def test_the_data_moves_after_down(memory: MemoryWorld) -> None:
     Database(memory)
     memory.up({"a": {"db": MIXED}})

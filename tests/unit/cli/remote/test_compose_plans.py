@@ -1,6 +1,8 @@
 """The plans of `up`, `down` and `rollback`, and their guard of the data, on hosts in memory."""
 
+import cProfile
 import json
+import pstats
 from contextlib import suppress
 
 import pytest
@@ -220,6 +222,19 @@ def test_a_writable_file_is_sent_only_over_the_deployed_content(deployed, on_hos
 )
 def test_verdicts(goal: Goal, state: dict, verdict: Verdict) -> None:
     assert evaluate(Container("id", "web", **state), goal) == verdict
+
+
+def test_the_work_of_a_plan_grows_linearly_with_the_services() -> None:
+    def count_calls(count: int) -> int:
+        services = {f"s{n}": service(f"v{n}:/v", f"./d{n}:/d", image=f"app{n // 2}") for n in range(count)}
+        memory = MemoryWorld()
+        with cProfile.Profile() as profile:
+            memory.up({"a": services})
+            memory.up({"a": services})
+        calls = pstats.Stats(profile).stats.items()
+        return sum(row[1] for (file, _, _), row in calls if "weave/cli/remote" in file)
+
+    assert count_calls(100) < 12 * count_calls(10)
 
 
 HOSTS = st.sampled_from("abc")

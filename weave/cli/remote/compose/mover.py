@@ -8,7 +8,7 @@ import shlex
 import time
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from threading import Event
 
 import click
@@ -92,13 +92,16 @@ class Mover:
         return old, new
 
     def _stage(self, source: str, original: Storage, path: str) -> None:
-        self._host.ssh.say(f"copy and verify {source}")
-        with show_progress(f"{self._move.host}: copy and verify {source}"), ThreadPoolExecutor() as pool:
-            with closing(self._old_disk.send(original.path)) as archive:
-                self._host.data.receive(path, archive)
+        with self._announce(f"copy {source}"), closing(self._old_disk.send(original.path)) as archive:
+            self._host.data.receive(path, archive)
+        with self._announce(f"verify {source}"), ThreadPoolExecutor() as pool:
             expected = pool.submit(self._old_disk.checksum, original)
             if self._host.data.checksum(original, staged_for=path) != expected.result():
                 raise EnvironmentFailure(f"{self._move.host}: the copy of {source} differs from the original")
+
+    def _announce(self, step: str) -> AbstractContextManager[None]:
+        self._host.ssh.say(step)
+        return show_progress(f"{self._move.host}: {step}")
 
     def _require_stopped(self) -> None:
         """Notice a container that a reboot or a person has started during the copy."""

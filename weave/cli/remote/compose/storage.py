@@ -108,11 +108,10 @@ class Disk:
             for path, content, size, mount_point, free, driver in batched(fields, _FIELDS_PER_SOURCE, strict=True)
         ]
         mounts = [
-            (row["Name"].removeprefix("/"), source)
+            (row["Name"].removeprefix("/"), mount.get("Source", ""))
             for row in self._ssh.parse_json(step, containers or "[]")
             if row["Id"] not in ignored_ids
             for mount in row["Mounts"]
-            for source in filter(None, (mount.get("Name"), mount.get("Source")))
         ]
         mapping = _USER_MAPPING.search(root)
         platform = f"{architecture} with the user mapping {mapping[1]}" if mapping else architecture
