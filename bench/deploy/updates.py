@@ -17,7 +17,7 @@ from tests.deploy.app import SITE
 from tests.deploy.operator import PROJECT, Operator, operator_with_hosts
 from tests.deploy.shop import CLIENT, SERVICE_NAME, Load, Response, count_lost, send_load, server
 from tests.lab.dockerd import IMAGE
-from tests.programs import describe_missing, program
+from tests.programs import describe_missing, package_file
 from tests.sites.proxies import CADDY, TRAEFIK, WEAVE_PROVIDER, mount_program
 
 START_S = 2
@@ -94,7 +94,7 @@ def _write_project(operator: Operator, version: str) -> None:
         "client": CLIENT,
         "traefik": proxy(TRAEFIK, traefik_options),
         "caddy": proxy(CADDY, ("run", "--config", "/weave/Caddyfile", "--watch"), f"{caddyfiles}:/weave:ro"),
-        "nginx": proxy(Path(program("nginx")), ("-e", "stderr", "-c", "/nginx.conf"), *nginx_mounts),
+        "nginx": proxy(package_file("/usr/sbin/nginx"), ("-e", "stderr", "-c", "/nginx.conf"), *nginx_mounts),
     }
     operator.write_project(PLACEMENT, services)
 

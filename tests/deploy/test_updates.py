@@ -46,6 +46,11 @@ def list_containers(operator: Operator) -> list[str]:
     return operator.hosts.docker["h2"].run("ps", "--all", "--format={{.Names}} {{.State}}").splitlines()
 
 
+def ensure_deployed(operator: Operator) -> None:
+    if list_containers(operator) != ["shop-web-1 running"]:
+        deploy(operator)
+
+
 def list_phases(operator: Operator) -> list[str]:
     rows = operator.hosts.net.lab.client("h2").request_json("GET", "replacements")
     return [row["Phase"] for row in rows if row["Phase"] != Phase.ENDED]
@@ -77,7 +82,7 @@ def test_updates_and_a_rollback_lose_no_request(operator: Operator) -> None:
         assert not count_lost(load.wait_for_version(second))
     operator.hosts.net.lab.kill("h2")
     operator.hosts.net.lab.start("h2")
-    operator.hosts.net.agreed("h1", "h2")
+    operator.hosts.net.connected("h1", "h2")
     with send_load(operator.hosts.docker["h1"], *PATHS) as load:  # the IP that DNS has after an update stays valid
         load.wait_for_version(second)
         assert not count_lost(load.wait_for_version(deploy(operator)))
@@ -110,6 +115,20 @@ def test_a_release_that_never_becomes_ready_gets_no_request(operator: Operator) 
         write_release(operator, command=[*PYTHON[:1], "-c", "raise SystemExit('no database')"])
         assert "web | no database" in operator.run("up", status=1)
         assert {response.text for response in load.wait_for_version(old)} == {old}
+    assert_one_serving_copy(operator)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ((), "name an old container"),
+        (("--old=shop-web-1", "--new=shop-web-1"), "two different containers"),
+        (("--old=shop-web-1", "--new=absent"), "no container 'absent'"),
+    ],
+)
+def test_an_invalid_replacement_changes_nothing(operator: Operator, arguments: tuple[str, ...], message: str) -> None:
+    ensure_deployed(operator)
+    assert message in operator.hosts.net.refused("h2", "replace", *arguments)
     assert_one_serving_copy(operator)
 
 
@@ -157,8 +176,7 @@ def kill(operator: Operator, victim: str, command: subprocess.Popen[str], old_pi
 @pytest.mark.parametrize("victim", ["command", "ssh", "all", "router"])
 @pytest.mark.parametrize("step", ["created", "starting", "switching", "draining", "hold", "stopping"])
 def test_a_repetition_finishes_an_interrupted_update(operator: Operator, step: str, victim: str) -> None:
-    if list_containers(operator) != ["shop-web-1 running"]:
-        deploy(operator)
+    ensure_deployed(operator)
     old_pid = find_pid(operator)
     with send_load(operator.hosts.docker["h1"], *PATHS, "keep-alive:web") as load:
         version = write_release(operator, start_s=0)

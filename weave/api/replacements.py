@@ -31,5 +31,3 @@ class ReplacementReport(TypedDict):
     """A container's ID; empty if the router only drains the old container."""
     Phase: str
     Error: str
-    Ports: list[int]
-    """The TCP ports on which the old container has listened."""

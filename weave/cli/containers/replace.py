@@ -21,15 +21,15 @@ ROUTER_TIMEOUT_S = 60.0
 @click.option("--old", default="", metavar="CONTAINER", help="Drain this container.")
 @click.option("--new", default="", metavar="CONTAINER", help="Keep this container on standby until it is ready.")
 @click.option("--monitor", type=Duration(), help="Keep --old until --new has run for this time.")
-@click.option("--ports", default="", metavar="PORT,...", help="Without --old: the ports that its drain has printed.")
+@click.option("--after", default="", metavar="ID", help="Without --old: the full ID of the drained predecessor.")
 @click.option("--detach", is_flag=True, help="Do not wait for the result.")
-def replace(old: str, new: str, monitor: int | None, ports: str, detach: bool) -> None:
+def replace(old: str, new: str, monitor: int | None, after: str, detach: bool) -> None:
     """Replace a Docker container without losing a request, as `weave compose up` does.
 
     With both containers, the router then removes --old, and gives its IPs and its name to --new. The router stops a
     --new that fails. It continues if this command ends. With --old alone, stop that container within 15 s.
     """
-    body = {"old": old, "new": new, "monitor": monitor or 0, "ports": ports.replace(",", " ").split()}
+    body = {"old": old, "new": new, "monitor": monitor or 0, "after": after}
     report = cast("ReplacementReport", _request("PUT", body))
     while not detach and report["Phase"] not in (Phase.DRAINED, Phase.ENDED):
         time.sleep(POLL_S)
@@ -40,8 +40,6 @@ def replace(old: str, new: str, monitor: int | None, ports: str, detach: bool) -
         report = matches[0]
     if report["Error"]:
         raise EnvironmentFailure(report["Error"])
-    if not new:
-        click.echo(",".join(map(str, report["Ports"])))
 
 
 def _request(method: str, body: Mapping[str, object] | None = None) -> object:

@@ -246,20 +246,20 @@ switch() {{
 }}
 start_first() {{ add; switch --old "$old" ${{monitor:+--monitor "$monitor"}}; monitor=; }}
 stop_first() {{
-    old_name=$(name_of "$old"); ports=$(drain "$old")
+    old_name=$(name_of "$old"); drain "$old"
     if [ "$(ids | wc -l)" = 1 ]; then create --force-recreate --scale "$service=1"; else discard "$old"; add; fi
     [ -z "$keeps_names" ] || [ "$(name_of "$new")" = "$old_name" ] || docker rename "$new" "$old_name"
-    if [ "$method" = stop-first ]; then start; else switch --ports "$ports"; fi
+    if [ "$method" = stop-first ]; then start; else switch --after "$old"; fi
 }}
 trap '(umask 077; containers > started.new; mv started.new started.json); touch -c lease' EXIT
 for old in $surplus; do
-    if exists "$old"; then drain "$old" >/dev/null; discard "$old"; fi
+    if exists "$old"; then drain "$old"; discard "$old"; fi
 done
 for old in $outdated; do
     exists "$old" || continue
     if [ "$method" = start-first ]; then start_first; else stop_first; fi
 done
-[ "$(ids --filter status=running | wc -l)" = "$scale" ] || up --detach --no-recreate
+if [ -z "$outdated" ] || [ "$(ids | wc -l)" != "$scale" ]; then up --detach --no-recreate; fi
 """
 """Replaces one container after another. Versions of Compose disagree on which container they scale down, so the script
 removes containers by ID. A container's IP belongs to its name, which Compose derives from a counter.

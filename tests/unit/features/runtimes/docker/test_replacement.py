@@ -6,7 +6,7 @@ import pytest
 
 from weave.api.replacements import Phase
 from weave.features.runtimes.docker.replacement import state
-from weave.features.runtimes.docker.replacement.state import REPLACEMENT, Connection, Inspection, Replacement, Traffic
+from weave.features.runtimes.docker.replacement.state import REPLACEMENT, Connection, Replacement, Snapshot, Traffic
 from weave.model.addresses import ip_address
 
 
@@ -32,7 +32,8 @@ def test_labels_name_the_tcp_ports(labels: dict[str, str], ports: set[int]) -> N
         ({"health": "starting", "labelled_ports": {80}}, {80}, {80}, 9, "is not healthy"),
         ({"health": "healthy", "labelled_ports": {80}}, {80}, set(), 0, ""),
         ({"labelled_ports": {80}}, {80, 9090}, {9090}, 9, "does not listen on port 80"),
-        ({"labelled_ports": {80, 443}}, {80}, {80}, 0, ""),
+        ({"labelled_ports": {80, 443}}, {80}, {80}, 9, "does not listen on port 443"),
+        ({"labelled_ports": {9999}}, {80}, {80}, 0, ""),
         ({"labelled_ports": {8080}}, {80}, {80}, 9, "does not listen on port 8080"),
         ({"exposed_ports": {80, 443}}, {80, 9090}, {80}, 0, ""),
         ({"exposed_ports": {80, 443}}, {80, 9090}, {9090}, 9, "does not listen on port 80"),
@@ -42,7 +43,8 @@ def test_labels_name_the_tcp_ports(labels: dict[str, str], ports: set[int]) -> N
     ],
 )
 def test_ready_means_healthy_or_else_listening(facts, old_ports, listening, uptime_s, reason) -> None:
-    assert state.explain_unready(Inspection(container_id="new", **facts), listening, old_ports, uptime_s) == reason
+    replacement = Replacement(old="old", new="new", phase=Phase.STARTING, ports=old_ports, unused_ports={9999})
+    assert state.explain_unready(replacement, Snapshot(container_id="new", **facts), listening, uptime_s) == reason
 
 
 def test_only_a_check_that_the_old_container_passes_keeps_the_new_one_waiting() -> None:

@@ -3,7 +3,7 @@
 The records are in the runtime directory: they last as long as the containers run.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -18,12 +18,11 @@ from weave.api.text.ids import short_id
 from weave.controllers.component import Component
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
-from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.replacement.handover import Handover
 from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
-from weave.features.runtimes.docker.replacement.state import MAX_GRACE_S, REPLACEMENT, Inspection, Replacement
+from weave.features.runtimes.docker.replacement.state import MAX_GRACE_S, REPLACEMENT, Replacement, Snapshot
 from weave.features.runtimes.docker.replacement.switch import Environment, Switch
 from weave.features.traffic.services.controller import ServiceController
 from weave.model.runtime_containers import Unready
@@ -62,22 +61,21 @@ class ReplacementController:
         """Return the replacements that run, or have just ended."""
         return [self._replacements[key].report() for key in sorted(self._replacements)]
 
-    async def begin(self, old_id: str, new_id: str, monitor_s: int, ports: Collection[int]) -> Replacement:
-        """Begin a replacement, unless it has begun. `ports` stands in for the listeners of a removed container."""
+    async def begin(self, old_id: str, new_id: str, drained_id: str, monitor_s: int) -> Replacement:
+        """Begin a replacement, unless it has begun. `drained_id` is a predecessor that no longer exists."""
         if (known := self._find_repeated(old_id, new_id)) is not None:
             return known
         old, new = await self._require_container(old_id), await self._require_container(new_id)
         if old.container_id == new.container_id:
             raise LocalError("name an old container, a new container, or two different containers")
-        listening = await ContainerSockets(
-            partial(self._environment.find_netns, old.container_id)
-        ).list_listening_ports()
+        ports, unused_ports = await self._read_ports(old, drained_id)
         replacement = Replacement(
             old=old.container_id,
             new=new.container_id,
             phase=Phase.STARTING if new_id else Phase.DRAINING,
             monitor_s=monitor_s,
-            ports=listening.union(ports),
+            ports=ports,
+            unused_ports=unused_ports,
             name=old.name,
             addresses=old.addresses,
         )
@@ -89,17 +87,25 @@ class ReplacementController:
         self._nursery.start_soon(self._run_replacement, replacement)
         return replacement
 
+    async def _read_ports(self, old: Snapshot, drained_id: str) -> tuple[frozenset[int], frozenset[int]]:
+        """Return the ports on which the predecessor listens, and the other ports that its labels name."""
+        if (drain := self._replacements.get(drained_id)) is not None:
+            return drain.ports, drain.unused_ports
+        sockets = ContainerSockets(partial(self._environment.find_netns, old.container_id))
+        ports = await sockets.list_listening_ports()
+        return ports, old.labelled_ports - ports if ports else frozenset()
+
     def _find_repeated(self, old: str, new: str) -> Replacement | None:
         """Return the replacement that an equal request has begun. A container can be drained more than once."""
         known = self._replacements.get(new or old)
         is_equal = known is not None and (known.old, known.new) == (old, new)
         return known if known is not None and is_equal and (new or known.phase is not Phase.ENDED) else None
 
-    async def _require_container(self, container: str) -> Inspection:
-        inspection = await self._environment.inspect(container) if container else Inspection(container_id="")
-        if container and not inspection.name:
+    async def _require_container(self, container: str) -> Snapshot:
+        snapshot = await self._environment.inspect(container) if container else Snapshot(container_id="")
+        if container and not snapshot.name:
             raise NotFound(f"Docker has no container {container[:80]!r}")
-        return inspection
+        return snapshot
 
     def _refuse_overlap(self, replacement: Replacement) -> None:
         running = [other for other in self._replacements.values() if other.phase is not Phase.ENDED]
@@ -157,16 +163,15 @@ _NEW = ArgumentSpec(
 _MONITOR = ArgumentSpec(
     "monitor", ArgumentType.DURATION, "How long `new` must run before `old` stops.", 5, maximum=MAX_GRACE_S
 )
-_PORTS = ArgumentSpec("ports", ArgumentType.TEXTS, "Without `old`: the TCP ports of the predecessor.", ("80",))
+_AFTER = ArgumentSpec(
+    "after", ArgumentType.TEXT, "Without `old`: the full ID of the drained predecessor.", "c0ffee0c0ffe"
+)
 
 
-@_api.route("PUT", "/replacements", "Begin to replace a container", "the replacement", _OLD, _NEW, _MONITOR, _PORTS)
+@_api.route("PUT", "/replacements", "Begin to replace a container", "the replacement", _OLD, _NEW, _MONITOR, _AFTER)
 async def _begin_replacement(controller: ReplacementController, call: ApiCall) -> ApiReply:
-    ports = call.list_argument("ports")
-    if not all(port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= MAX_PORT for port in ports):
-        raise LocalError(f"ports must be numbers up to {MAX_PORT}")
-    old, new = call.text_argument("old") or "", call.text_argument("new") or ""
-    replacement = await controller.begin(old, new, call.int_argument("monitor") or 0, list(map(int, ports)))
+    old, new, drained = (call.text_argument(name) or "" for name in ("old", "new", "after"))
+    replacement = await controller.begin(old, new, drained, call.int_argument("monitor") or 0)
     return ApiReply(json_value=replacement.report())
 
 

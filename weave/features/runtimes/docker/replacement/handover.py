@@ -15,7 +15,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.previous_addresses import ReservationKind
-from weave.features.runtimes.docker.replacement.state import Inspection, Replacement
+from weave.features.runtimes.docker.replacement.state import Replacement, Snapshot
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 
@@ -39,7 +39,7 @@ class Handover:
         for attachment in self.list_attachments(replacement.new):
             await self._extend(attachment, attachment.addresses, fqdns)
 
-    async def move_ips(self, replacement: Replacement, new: Inspection) -> None:
+    async def move_ips(self, replacement: Replacement, new: Snapshot) -> None:
         """Add the IPs of the stopped container to the new container."""
         store, name = self.networks.previous_addresses, replacement.name
         attachments = self.list_attachments(new.container_id)

@@ -19,6 +19,7 @@ from weave.api.report import FeatureRows
 from weave.api.services import LABEL, parse_service_label
 from weave.api.sites import SITE_LABEL, is_traefik_enabled
 from weave.errors import LocalError
+from weave.features.runtimes.docker.container import parse_inspection
 from weave.model.addresses import IPAddress, ip_address
 from weave.schema import COUNT, IP, PORT, TEXT, Key, Record, list_of, set_of, text
 
@@ -42,6 +43,8 @@ class Replacement:
     """How long the new container must have run before the old container stops."""
     ports: frozenset[int] = frozenset()
     """The TCP ports on which the old container listens."""
+    unused_ports: frozenset[int] = frozenset()
+    """The ports that the old container's labels name in vain, such as the dummy port of Traefik's dashboard."""
     name: str = ""
     """The old container's name."""
     addresses: tuple[IPAddress, ...] = ()
@@ -62,7 +65,7 @@ class Replacement:
 
     def report(self) -> ReplacementReport:
         """Return the row of the API."""
-        return {"Old": self.old, "New": self.new, "Phase": self.phase, "Error": self.error, "Ports": sorted(self.ports)}
+        return {"Old": self.old, "New": self.new, "Phase": self.phase, "Error": self.error}
 
 
 REPLACEMENT = Record(
@@ -72,6 +75,7 @@ REPLACEMENT = Record(
     phase=Key("phase", TEXT.convert(Phase, str)),
     monitor_s=Key("monitor", COUNT),
     ports=Key("ports", set_of(PORT)),
+    unused_ports=Key("unused_ports", set_of(PORT)),
     name=Key("name", TEXT),
     addresses=Key("addresses", list_of(IP)),
     error=Key("error", text(1024, truncates=True)),
@@ -79,8 +83,8 @@ REPLACEMENT = Record(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Inspection:
-    """What a replacement needs of `docker inspect`."""
+class Snapshot:
+    """A container at this moment. A replacement cannot wait for the debounce of the cache."""
 
     container_id: str
     name: str = ""
@@ -108,25 +112,25 @@ class Inspection:
         return "is unhealthy" if self.health == "unhealthy" else ""
 
 
-def parse_inspection(description: Mapping[str, Any]) -> Inspection:
+def parse_snapshot(description: Mapping[str, Any]) -> Snapshot:
     """Parse Docker's description of a container."""
     state, config = description["State"], description["Config"]
     grace_s = DEFAULT_GRACE_S if config.get("StopTimeout") is None else int(config["StopTimeout"])
     networks = (description["NetworkSettings"].get("Networks") or {}).values()
-    exposed = (_PORT.match(port) for port in config.get("ExposedPorts") or () if not port.endswith("/udp"))
-    return Inspection(
+    inspection = parse_inspection(description)
+    return Snapshot(
         container_id=description["Id"],
-        name=description["Name"].removeprefix("/"),
+        name=inspection.name,
         status=state["Status"],
-        pid=state["Pid"],
-        exit_code=state["ExitCode"],
-        restarts=description["RestartCount"],
+        pid=inspection.pid,
+        exit_code=inspection.exit_code,
+        restarts=inspection.restart_count,
         health=(state.get("Health") or {}).get("Status", ""),
         grace_s=grace_s if 0 <= grace_s <= MAX_GRACE_S else MAX_GRACE_S,  # a negative timeout is unlimited
         addresses=tuple(
             ip_address(row[key]) for row in networks for key in ("IPAddress", "GlobalIPv6Address") if row.get(key)
         ),
-        exposed_ports=frozenset(int(port[0]) for port in exposed if port),
+        exposed_ports=inspection.exposed_ports,
         labelled_ports=frozenset(list_labelled_ports(config.get("Labels") or {})),
     )
 
@@ -142,18 +146,15 @@ def list_labelled_ports(labels: Mapping[str, str]) -> Iterator[int]:
         yield from (port.target_port for port in ports if port.protocol == "tcp" and not port.is_range)
 
 
-def explain_unready(new: Inspection, listening: Set[int], old_ports: Set[int], uptime_s: float) -> str:
-    """Return why a running container is not ready; empty if it is ready.
-
-    A label may name a port that the server never opens, so the ports that the old container has opened come first.
-    """
+def explain_unready(replacement: Replacement, new: Snapshot, listening: Set[int], uptime_s: float) -> str:
+    """Return why a running container is not ready; empty if it is ready."""
     if new.health:
         return "" if new.health == "healthy" else "is not healthy"
-    required = new.labelled_ports & old_ports or new.labelled_ports or new.exposed_ports & old_ports
+    required = new.labelled_ports - replacement.unused_ports or new.exposed_ports & replacement.ports
     if required:
         missing = required - listening
         return f"does not listen on port {min(missing)}" if missing else ""
-    if old_ports:
+    if replacement.ports:
         return "" if listening else "listens on no port"
     return "" if uptime_s >= WORKER_READY_S else f"has not run for {WORKER_READY_S} s"
 

@@ -26,7 +26,7 @@ from weave.features.runtimes.docker.replacement import state
 from weave.features.runtimes.docker.replacement.handover import Handover
 from weave.features.runtimes.docker.replacement.ruleset import REUSED_S
 from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
-from weave.features.runtimes.docker.replacement.state import Connection, Inspection, Replacement
+from weave.features.runtimes.docker.replacement.state import Connection, Replacement, Snapshot
 from weave.logs import fields
 from weave.system.concurrency import poll_until
 
@@ -60,14 +60,14 @@ class Environment:
     report_rows: Callable[[], FeatureRows]
     expedite_health_checks: Callable[[str], None]
 
-    async def inspect(self, container: str) -> Inspection:
+    async def inspect(self, container: str) -> Snapshot:
         """Describe a container, which may have been removed. Docker responds only after a start has ended."""
         try:
             description = await self.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)
         except NoSuchObject:
-            return Inspection(container_id=container)
+            return Snapshot(container_id=container)
         with translate_parse_errors(f"container {container[:12]}"):
-            return state.parse_inspection(description)
+            return state.parse_snapshot(description)
 
     def find_netns(self, container: str) -> Path | None:
         """Return the network namespace of a container that is attached. That is never the host's namespace."""
@@ -119,7 +119,7 @@ class Switch:
         self._replacement = replace(self._replacement, phase=phase, error=self._replacement.error or error)
         self._save(self._replacement)
 
-    async def _inspect_new(self) -> Inspection:
+    async def _inspect_new(self) -> Snapshot:
         """Describe the new container; raise `EnvironmentFailure` if it has failed."""
         new = await self._environment.inspect(self._replacement.new)
         if new.failure:
@@ -146,13 +146,15 @@ class Switch:
                 raise EnvironmentFailure(f"the new container is not ready after {timeout_s:.0f} s: it {reason}")
             await trio.sleep(2 * POLL_S)
 
-    async def _explain_unready(self, new: Inspection) -> str:
-        attachments = self._environment.handover.list_attachments(new.container_id)
-        if {attachment.netns for attachment in attachments} != {Path(f"/proc/{new.pid}/ns/net")}:
-            return "is not attached"  # the driver registers the aliases together with that path
+    async def _explain_unready(self, new: Snapshot) -> str:
         uptime_s = trio.current_time() - self._running_since
+        paths = {attachment.netns for attachment in self._environment.handover.list_attachments(new.container_id)}
+        # The driver registers the aliases together with this path. After a router restart, the path stays Docker's.
+        has_aliases = paths == {Path(f"/proc/{new.pid}/ns/net")} or uptime_s >= PUBLISH_TIMEOUT_S
+        if not (paths and has_aliases):
+            return "is not attached"
         listening = await self._new_sockets.list_listening_ports()
-        if reason := state.explain_unready(new, listening, self._replacement.ports, uptime_s):
+        if reason := state.explain_unready(self._replacement, new, listening, uptime_s):
             return reason
         old_states, new_states = self._read_backend_states()
         if service := state.find_failing_check(old_states, new_states):
@@ -260,7 +262,7 @@ class Switch:
             await self._stop(await self._environment.inspect(self._replacement.new))
         return Phase.ENDED
 
-    async def _stop(self, container: Inspection) -> None:
+    async def _stop(self, container: Snapshot) -> None:
         deadline_s = container.grace_s + START_DEADLINE_S
         with suppress(NoSuchObject):
             await self._environment.engine.call(
