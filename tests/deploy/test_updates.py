@@ -101,6 +101,20 @@ def test_a_request_from_before_the_update_is_answered(operator: Operator) -> Non
     assert command.returncode == 0, output
 
 
+def test_a_health_check_does_not_wait_for_its_interval(operator: Operator) -> None:
+    ensure_deployed(operator)
+    deploy(operator, healthcheck={"test": ["CMD", "wget", "-qO-", "http://127.0.0.1/"], "interval": "1h"})
+    assert "h2: no change" in operator.run("up")
+
+
+def test_a_single_replica_that_stops_first_keeps_its_name_and_its_ip(operator: Operator) -> None:
+    ensure_deployed(operator)
+    with send_load(operator.hosts.docker["h1"], "cached:web") as load:
+        for keys in ({}, {"ports": ["80"]}, {}):
+            load.wait_for_version(deploy(operator, **keys))
+    assert_one_serving_copy(operator)
+
+
 def test_a_release_that_never_becomes_ready_gets_no_request(operator: Operator) -> None:
     old = deploy(operator)
     with send_load(operator.hosts.docker["h1"], *PATHS) as load:

@@ -228,6 +228,8 @@ def docker(_states, own, *arguments):
             sys.exit(not own["has_router_container"])
         case ("container", "inspect", "-f", "{{.Image}}", *_):
             return "\n".join(row["Image"] for row in own["containers"])
+        case ("version", "-f", "{{.Server.APIVersion}}"):
+            return "1.51"
         case ("container", "inspect", *_):
             return own["containers"]
         case ("image" | "tag" | "pull" | "rmi" | "version", *_):

@@ -8,7 +8,7 @@ from tests.unit.cli.remote.memory_hosts import service
 from weave.cli.remote.compose.plan import Intent, Start, make_plan
 from weave.cli.remote.compose.release import Release, parse_release
 from weave.cli.remote.compose.state import Container, HostState, Image, Record
-from weave.cli.remote.compose.updates import Method, Update
+from weave.cli.remote.compose.updates import Method, Update, add_start_intervals
 
 SITE = {"labels": {"weave.site": "shop.example.com 80"}, "networks": {"default": None}}
 START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}
@@ -95,3 +95,27 @@ def test_a_router_of_3_1_0_leaves_the_update_to_compose() -> None:
 def test_the_remains_of_an_interrupted_update_are_removed(status: str) -> None:
     (update,) = plan_updates(build_release(web=service(**SITE)), replace(NEW, status=status), OLD)
     assert (update.outdated, update.surplus) == (("old",), ("new",))
+
+
+CHECK = {"test": ["CMD", "true"], "interval": "1m0s"}
+EARLY_CHECK = CHECK | {"start_period": "1m0s", "start_interval": "500ms"}
+
+
+@pytest.mark.parametrize(
+    ("current", "api", "expected"),
+    [
+        ({"healthcheck": CHECK, "user": "old"}, (1, 44), EARLY_CHECK),
+        ({"healthcheck": EARLY_CHECK}, (1, 44), EARLY_CHECK),
+        ({"healthcheck": CHECK, "user": "old"}, (1, 41), CHECK),
+        ({"healthcheck": CHECK}, (1, 44), CHECK),
+        ({"healthcheck": CHECK, "scale": 2}, (1, 44), CHECK),
+        (None, (1, 44), CHECK),
+    ],
+)
+def test_only_a_container_that_is_replaced_anyway_gets_an_early_health_check(current, api, expected) -> None:
+    releases = {} if current is None else {1: build_release(web=service(**SITE, **current))}
+    state = HostState(
+        REPORT, "/srv/shop", record=Record(current=1), releases=releases, containers=[OLD], docker_api=api
+    )
+    release = add_start_intervals(build_release(web=service(**SITE, healthcheck=CHECK)), state)
+    assert release.services["web"]["healthcheck"] == expected

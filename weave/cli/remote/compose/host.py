@@ -122,6 +122,7 @@ read_state() {{
     [ ! -d "$directory/.weave" ] || {{ cd "$directory/.weave"; read_files; }}
     section containers; containers; section now; date +%s.%N
     section networks; docker network inspect $(docker network ls -q)
+    section api; docker version -f '{{{{.Server.APIVersion}}}}'
     section volumes; docker volume ls -q
     section platform; {PLATFORM}
     section images; {{
@@ -494,6 +495,7 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
             LedgerEntry(image_id, reference, is_pin=origin != "fetched", is_brought=origin != "pinned")
             for image_id, reference, origin, *_ in map(str.split, sections.get("ledger", "").splitlines())
         ],
+        docker_api=tuple(map(int, sections["api"].split("."))),
         was_deployed="digests" in sections,
         lock_owner=sections.get("lock", ""),
         fingerprint=sections["fingerprint"].strip(),

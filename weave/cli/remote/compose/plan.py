@@ -21,7 +21,7 @@ from weave.cli.remote.compose.places import Places
 from weave.cli.remote.compose.project import Model, add_dependencies
 from weave.cli.remote.compose.release import Release, as_path
 from weave.cli.remote.compose.state import HostState, Place, Record, Registry
-from weave.cli.remote.compose.updates import Method, Update, plan_update
+from weave.cli.remote.compose.updates import Method, Update, add_start_intervals, plan_update
 from weave.errors import LocalError
 
 _GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}
@@ -296,10 +296,12 @@ class _Planner:
         return not self._scope or service in self._scope
 
     def _complete_releases(self, scoped: Mapping[str, Release]) -> dict[str, Release]:
-        releases = {
-            host: places.attach_anonymous_volumes(release, self._places[host], self._states[host])
-            for host, release in scoped.items()
-        }
+        releases = {}
+        for host, release in scoped.items():
+            state = self._states[host]
+            releases[host] = add_start_intervals(
+                places.attach_anonymous_volumes(release, self._places[host], state), state
+            )
         hosts = {host for host, release in releases.items() if release.services}
         hosts.update(host for host, services in self._intent.skipped.items() if services)
         return {host: replace(release, hosts=tuple(sorted(hosts))) for host, release in releases.items()}

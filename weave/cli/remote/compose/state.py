@@ -178,6 +178,8 @@ class HostState:
     """What the paths and volumes of the desired release contain, by `normalize`d source."""
     config_hashes: Mapping[str, str] = field(default_factory=dict)
     """The hash that the host's Compose has for each desired service, once it has validated the release."""
+    docker_api: tuple[int, ...] = ()
+    """The API version of the host's Docker."""
     was_deployed: bool = False
     """`weave compose up` has uploaded the project to this host before."""
     lock_owner: str = ""

@@ -6,7 +6,7 @@ with the router's help. Compose recreates all other services: two schedulers at 
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import ceil
 
@@ -16,10 +16,16 @@ from weave.cli.remote.compose import places
 from weave.cli.remote.compose.health import STABLE_S
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.release import Release
-from weave.cli.remote.compose.state import Container, HostState
+from weave.cli.remote.compose.state import HostState
 from weave.model.go_booleans import FALSE
 
 MAX_MONITOR_S = 600
+START_INTERVAL = "500ms"
+START_INTERVAL_API = (1, 44)
+"""The API version of Docker 25. Earlier versions reject `start_interval`."""
+FAST_INTERVAL_S = 2
+"""A health check with at most this interval needs no `start_interval`."""
+DOCKER_INTERVAL = "30s"
 _SECONDS_BY_UNIT = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 _EXCLUSIVE_KEYS = {
     "ports": "publishes a port",
@@ -79,7 +85,7 @@ def plan_update(
     state, service = states[host], release.services[name]
     config = service.get("deploy", {}).get("update_config", {})
     containers = state.containers_of(name)
-    if not release.scale_of(name) or not (config.get("order") or _is_backend(service, containers, state)):
+    if not release.scale_of(name) or not _is_replaced_by_router(name, release, state):
         return None
     if reason := next(_list_reasons_for_compose(name, release, state), ""):
         return Update(Method.COMPOSE, reason)
@@ -104,13 +110,36 @@ def plan_update(
     )
 
 
-def _is_backend(service: Model, containers: list[Container], state: HostState) -> bool:
+def add_start_intervals(release: Release, state: HostState) -> Release:
+    """Let Docker check a new container early, and not only after `interval`. This never causes a replacement."""
+    services = dict(release.services)
+    for name, service in release.services.items():
+        check = service.get("healthcheck", {})
+        interval = check.get("interval", DOCKER_INTERVAL)
+        if not check.get("test") or "start_interval" in check or _parse_duration(interval) <= FAST_INTERVAL_S:
+            continue
+        early = {"start_period": interval, **check, "start_interval": START_INTERVAL}  # it applies only in that period
+        current = state.current.services.get(name)
+        if current is None:
+            is_new = not state.containers_of(name)
+        else:
+            is_new = not {"scale", "deploy"}.issuperset(release.list_changes(name, state.current))
+        is_wanted = is_new and state.docker_api >= START_INTERVAL_API and _is_replaced_by_router(name, release, state)
+        if is_wanted or (current is not None and current.get("healthcheck") == early):
+            services[name] = {**service, "healthcheck": early}
+    return replace(release, model={**release.model, "services": services})
+
+
+def _is_replaced_by_router(name: str, release: Release, state: HostState) -> bool:
+    service = release.services[name]
+    if service.get("deploy", {}).get("update_config", {}).get("order"):
+        return True
     labels = {label.partition("=")[0] for label in service.get("labels", ())}
     rows = [
         *(row["ContainerID"] for frontend in state.report.get("Services", ()) for row in frontend["Backends"]),
         *(row["ContainerID"] for site in state.report.get("Sites", ()) for row in site["Backends"]),
     ]
-    return not labels.isdisjoint((LABEL, SITE_LABEL)) or any(container.id in rows for container in containers)
+    return not labels.isdisjoint((LABEL, SITE_LABEL)) or any(row.id in rows for row in state.containers_of(name))
 
 
 def _list_reasons_for_compose(name: str, release: Release, state: HostState) -> Iterator[str]:
