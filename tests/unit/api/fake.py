@@ -33,6 +33,7 @@ from weave.api.findings import Finding, Severity
 from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
+from weave.api.replacements import Phase, ReplacementReport
 from weave.api.report import EndpointReport, Report
 from weave.api.revocation import RevocationReport
 from weave.api.samples import Metric, Sample, SampleKind
@@ -49,6 +50,7 @@ from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe, NetworkObservations, SiteObservations
 from weave.diagnosis.recording import observations_to_json
 from weave.errors import EnvironmentFailure, LocalError
+from weave.features.runtimes.docker.replacement.state import Replacement
 from weave.mesh.invitations import InvitationStore
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.router.routes import all_operations
@@ -296,6 +298,16 @@ class FakeClusterName:
 
     async def unassign_name(self) -> list[str]:
         return ["h2"]
+
+
+class FakeReplacements:
+    """Stands in for the controller of the feature."""
+
+    async def begin(self, old: str, new: str, _drained: str, monitor_s: int) -> Replacement:
+        return Replacement(old=old, new=new, phase=Phase.STARTING, monitor_s=monitor_s)
+
+    def list_reports(self) -> list[ReplacementReport]:
+        return []
 
 
 class FakeDrain:
@@ -556,6 +568,7 @@ class FakeControl:
             "policy_guard": (self.policy_guard,),
             "policy_rollback": (self.policy_changes.start,),
             "policy_set": (self.policy_set,),
+            "replacement": (FakeReplacements(),),
             "revocation": (self.revocation_controller, self.invitations, None),
             "services": (self.services, self.services),
             "sites": (self.sites.start, self.sites.report),

@@ -28,7 +28,7 @@ def build(
     from weave.features.runtimes.docker.controller import build_docker_integration
     from weave.features.runtimes.docker.primary_ip.check import ContainerInspector
     from weave.features.runtimes.docker.primary_ip.controller import PrimaryIpController
-    from weave.features.runtimes.docker.replacement.controller import build_replacements
+    from weave.features.runtimes.docker.replacement.feature import build_replacements
     from weave.features.runtimes.docker.weave_net.feature import build_weave_net_component
 
     docker = build_docker_integration(

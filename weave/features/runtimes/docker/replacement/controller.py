@@ -1,4 +1,4 @@
-"""Accept replacements through the API, run each in a task of the router, and continue them after a restart.
+"""Run each replacement in a task of the router, and continue it after a restart.
 
 The records are in the runtime directory: they last as long as the containers run.
 """
@@ -11,21 +11,12 @@ import trio
 
 from weave.api.errors import Conflict, NotFound
 from weave.api.replacements import Phase, ReplacementReport
-from weave.api.report import FeatureRows
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
-from weave.api.server.replies import ApiReply
 from weave.api.text.ids import short_id
-from weave.controllers.component import Component
-from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import LocalError
-from weave.features.runtimes.docker.engine import DockerApiClient
-from weave.features.runtimes.docker.replacement.handover import Handover
 from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
-from weave.features.runtimes.docker.replacement.state import MAX_GRACE_S, REPLACEMENT, Replacement, Snapshot
+from weave.features.runtimes.docker.replacement.state import REPLACEMENT, Replacement, Snapshot
 from weave.features.runtimes.docker.replacement.switch import Environment, Switch
-from weave.features.traffic.services.controller import ServiceController
-from weave.model.runtime_containers import Unready
 
 MAX_REPLACEMENTS = 256
 RESULT_S = 60.0
@@ -45,17 +36,6 @@ class ReplacementController:
         )
         self._replacements: dict[str, Replacement] = {}
         self._nursery: trio.Nursery | None = None
-
-    @property
-    def component(self) -> Component:
-        """Return the task and the API of replacements."""
-        return Component(
-            name="replacements",
-            restore_state=self._load,
-            tasks=(self._run,),
-            api_operations=_api.bind(self),
-            report_rows=lambda: FeatureRows(Replacements=self.list_reports()),
-        )
 
     def list_reports(self) -> list[ReplacementReport]:
         """Return the replacements that run, or have just ended."""
@@ -115,11 +95,13 @@ class ReplacementController:
             if shared := {other.old, other.new} & {replacement.old, replacement.new} - {""}:
                 raise Conflict(f"container {short_id(min(shared))} is already being replaced; try again later")
 
-    async def _load(self) -> None:
+    async def load(self) -> None:
+        """Restore the records, and with them the standby, before any backend is published."""
         for replacement in self._table.read():
             self._save(replacement)
 
-    async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Continue the stored replacements, and run new replacements, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             for replacement in self._replacements.values():
                 self._nursery.start_soon(self._run_replacement, replacement)
@@ -138,43 +120,3 @@ class ReplacementController:
         self._replacements[replacement.key] = replacement
         self._table.write(replacement.key.encode(), replacement)
         self._set_standby(frozenset(other.standby for other in self._replacements.values() if other.standby))
-
-
-def build_replacements(core: RouterCore, engine: DockerApiClient, services: ServiceController) -> Component:
-    """Build the component."""
-    environment = Environment(
-        engine=engine,
-        handover=Handover(core.containers, core.networks),
-        report_rows=core.component_registry.report_rows,
-        expedite_health_checks=services.backends.expedite_health_checks,
-    )
-
-    def set_standby(containers: frozenset[str]) -> None:
-        core.runtime_inventory.set_unready_containers("replacements", dict.fromkeys(containers, Unready.STANDBY))
-
-    return ReplacementController(environment, core.settings.socket, set_standby).component
-
-
-_api = OperationTable[ReplacementController]("containers", timeout_s=WAIT_DEADLINE_S)
-_OLD = ArgumentSpec("old", ArgumentType.TEXT, "The Docker container to drain.", "c0ffee0c0ffe")
-_NEW = ArgumentSpec(
-    "new", ArgumentType.TEXT, "The Docker container to keep on standby until it is ready.", "5f2c9a01d4e7"
-)
-_MONITOR = ArgumentSpec(
-    "monitor", ArgumentType.DURATION, "How long `new` must run before `old` stops.", 5, maximum=MAX_GRACE_S
-)
-_AFTER = ArgumentSpec(
-    "after", ArgumentType.TEXT, "Without `old`: the full ID of the drained predecessor.", "c0ffee0c0ffe"
-)
-
-
-@_api.route("PUT", "/replacements", "Begin to replace a container", "the replacement", _OLD, _NEW, _MONITOR, _AFTER)
-async def _begin_replacement(controller: ReplacementController, call: ApiCall) -> ApiReply:
-    old, new, drained = (call.text_argument(name) or "" for name in ("old", "new", "after"))
-    replacement = await controller.begin(old, new, drained, call.int_argument("monitor") or 0)
-    return ApiReply(json_value=replacement.report())
-
-
-@_api.route("GET", "/replacements", "List the replacements", "those that run, or have just ended")
-async def _list_replacements(controller: ReplacementController, _call: ApiCall) -> ApiReply:
-    return ApiReply(json_value=controller.list_reports())

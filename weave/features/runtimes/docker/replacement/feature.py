@@ -1,0 +1,34 @@
+"""Register replacements with the router."""
+
+from weave.api.report import FeatureRows
+from weave.controllers.component import Component
+from weave.controllers.router_core import RouterCore
+from weave.features.runtimes.docker.engine import DockerApiClient
+from weave.features.runtimes.docker.replacement import routes
+from weave.features.runtimes.docker.replacement.controller import ReplacementController
+from weave.features.runtimes.docker.replacement.handover import Handover
+from weave.features.runtimes.docker.replacement.switch import Environment
+from weave.features.traffic.services.controller import ServiceController
+from weave.model.runtime_containers import Unready
+
+
+def build_replacements(core: RouterCore, engine: DockerApiClient, services: ServiceController) -> Component:
+    """Build the component."""
+    environment = Environment(
+        engine=engine,
+        handover=Handover(core.containers, core.networks),
+        report_rows=core.component_registry.report_rows,
+        expedite_health_checks=services.backends.expedite_health_checks,
+    )
+
+    def set_standby(containers: frozenset[str]) -> None:
+        core.runtime_inventory.set_unready_containers("replacements", dict.fromkeys(containers, Unready.STANDBY))
+
+    controller = ReplacementController(environment, core.settings.socket, set_standby)
+    return Component(
+        name="replacements",
+        restore_state=controller.load,
+        tasks=(controller.run,),
+        api_operations=routes.api_operations(controller),
+        report_rows=lambda: FeatureRows(Replacements=controller.list_reports()),
+    )
