@@ -109,6 +109,7 @@ def test_services_that_share_a_volume_move_only_together(memory: MemoryWorld, ot
         ({"a": {"db": DB}}, {"a": {}, "b": {"db": DB}, "c": {"db": DB}}, "move its data to one host"),
         ({"a": {"db": DB}}, {"a": {"db": DB}, "b": {"db": DB}}, "would start on b without its data"),
         ({"a": {"db": DB}}, {"a": {}, "b": {"db": service("other:/data")}}, "would mount other"),
+        ({"a": {"db": service("./d:/d")}}, {"a": {}, "b": {"db": service("./e:/d")}}, "would mount /srv/shop/e"),
         ({"a": {"db": DB}, "b": {"db": DB}}, {"a": {}, "b": {"db": DB}}, "never merges"),
         ({"a": {"db": DB}, "b": {"db": DB}}, {"a": {}, "b": {}, "c": {"db": DB}}, "never merges"),
         ({"a": {"db": service("/mnt:/data")}}, {"a": {}, "b": {"db": service("/mnt:/data")}}, "is on a in /mnt"),
@@ -119,6 +120,13 @@ def test_an_ambiguous_move_changes_nothing(memory: MemoryWorld, before: dict, af
     with pytest.raises(LocalError, match=message):
         memory.up(after, moved=["db"])
     assert memory.events == []
+
+
+def test_a_rebuilt_host_has_no_data_to_move(memory: MemoryWorld) -> None:
+    memory.up({"a": {"db": DB}})
+    memory.rebuild("a")
+    with pytest.raises(LocalError, match="a has lost the data of db in rows"):
+        memory.up({"a": {}, "b": {"db": DB}}, moved=["db"])
 
 
 def test_unknown_files_at_the_destination_prevent_a_move_even_with_force(memory: MemoryWorld) -> None:

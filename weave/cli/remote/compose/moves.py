@@ -108,9 +108,8 @@ class Finder:
         leaving = () if origin == OPERATOR else self._list_leaving(origin, paths)
         successors = tuple(sorted({*leaving, *_find_mounts(self.releases[host], self.states[host], paths)}))
         retired = list_retired(self.states[host].record.moved, self.places[host])
-        return Move(
-            host, origin, leaving, successors, paths, [source for source in paths if is_within(source, retired)]
-        )
+        replaceable = [source for source in paths if is_within(source, retired)]
+        return Move(host, origin, services=leaving, successors=successors, sources=paths, retired=replaceable)
 
     def _list_left_behind(self, service: str, hosts: Collection[str]) -> dict[str, set[str]]:
         """Return the movable sources on the hosts that a service has left, also under a former name."""
@@ -141,7 +140,7 @@ class Finder:
         if origin not in self.states:
             raise LocalError(f"the data of {service} is on {origin}; list that host, and do not skip it")
         for place in self.places[origin]:
-            if place.service == service and is_gone(place, self.states[origin]):
+            if place.service == service and place.status is Status.LOST and is_gone(place, self.states[origin]):
                 raise LocalError(f"{origin} has lost the data of {service} in {place.source}; restore it first")
         return vacant[0]
 
