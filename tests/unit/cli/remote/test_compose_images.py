@@ -233,9 +233,7 @@ def test_a_host_that_rejects_a_partial_archive_gets_all_layers(file, memory: Mem
 
     def pipe(*_arguments: str, stdin) -> list[bytes]:
         received.append(list_members(stdin))
-        if "a" not in received[-1]:
-            raise EnvironmentFailure("a: content digest not found")
-        return []
+        return [] if "a" in received[-1] else [b"rejected: content digest not found"]
 
     host.run_step, host.pipe = lambda *_arguments: '["a"]', pipe
     step = Send("a", Image("id", layers=("a", "b")), Pin("app:pin", "app:latest"), "linux/amd64")

@@ -66,7 +66,7 @@ class Builder:
             environment |= {"DOCKER_HOST": f"unix://{path}", "DOCKER_CONTEXT": "", "BUILDX_BUILDER": "default"}
             service = self._services[name]
             platform = self._project.services[service].get("platform") or _read_platform(host)
-            if not self._build([service], platform, environment):
+            if not self._build([service], platform, environment, "--progress=plain"):  # hosts build concurrently
                 raise EnvironmentFailure(f"{host.name}: cannot build {name}, see above")
 
     def save(self, name: str, image: Image) -> Archive:
@@ -120,11 +120,11 @@ class Builder:
         }
         return {platform: names for platform, names in groups.items() if names}
 
-    def _build(self, services: Sequence[str], platform: str, environment: Mapping[str, str]) -> bool:
+    def _build(self, services: Sequence[str], platform: str, environment: Mapping[str, str], *options: str) -> bool:
         """Build for one platform, whatever `build.platforms` lists. Compose's progress goes to standard error."""
         definition = f"{{platform: {json.dumps(platform)}, build: {{platforms: !override [{json.dumps(platform)}]}}}}"
         override = "services:\n" + "".join(f"  {json.dumps(service)}: {definition}\n" for service in services)
-        argv = [*self._source.command, "--file=-", "build", "--", *services]
+        argv = [*self._source.command, *options, "--file=-", "build", "--", *services]
         build = subprocess.run(  # a build has no deadline: the operator sees its progress
             argv, input=override.encode(), stdout=sys.stderr, cwd=self._source.directory, env=environment, check=False
         )

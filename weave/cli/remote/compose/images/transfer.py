@@ -16,6 +16,7 @@ from weave.cli.remote.compose.images.archive import Archive, count_common_layers
 from weave.cli.remote.compose.images.builder import Builder
 from weave.cli.remote.compose.images.resolver import Adopt, Build, ImagePlan, ImageStep, Pull, Send, Tag
 from weave.cli.remote.compose.state import LedgerEntry
+from weave.cli.remote.ssh import Result
 from weave.errors import EnvironmentFailure
 
 _FUNCTIONS = """
@@ -37,13 +38,17 @@ done < ledger
 """
 """The ledger has the layers of sent images, which Docker may hide. An incomplete list costs only time."""
 _LOAD = f"""{_FUNCTIONS}
-loaded=$(docker load --quiet); id=$(printf '%s\\n' "$loaded" | sed -n 's/^Loaded image ID: //p' | tail -n 1)
-[ -n "$id" ] || fail "$loaded"
-container=$(docker create --pull never --platform "$2" --network none --entrypoint none "$id")
-docker rm --volumes "$container" >/dev/null
+reject() {{ echo "rejected: $1"; exit 0; }}
+loaded=$(docker load --quiet 2>&1) || reject "$loaded"
+id=$(echo "$loaded" | sed -n 's/^Loaded image ID: //p' | tail -n 1); [ -n "$id" ] || reject "$loaded"
+created=$(docker create --pull never --platform "$2" --network none --entrypoint none "$id" 2>&1) || reject "$created"
+docker rm --volumes "$(echo "$created" | grep -xE '[0-9a-f]{{64}}')" >/dev/null
 if is_brought "$id"; then pin "$id" "$1" sent "$3"; else pin "$id" "$1" pinned "$3"; fi
 """
-"""The containerd store can report success although a layer is missing. Creating a container detects that."""
+"""Prints only why Docker rejects an archive, so that the caller can distinguish that from an interruption.
+
+The containerd store can report success although a layer is missing. Creating a container detects that.
+"""
 _BEFORE_BUILD = f'{_FUNCTIONS} list_known "$1"'
 _DURING_BUILD = f'{_FUNCTIONS} cat; record "$1"'
 _PRUNE = f"""{_FUNCTIONS}
@@ -136,16 +141,16 @@ def _build(host: ProjectHost, step: Build, builder: Builder) -> None:
 def _send(host: ProjectHost, step: Send, archive: Archive) -> None:
     rows = host.run_step("list the layers", _LIST_LAYERS, step.pin.name).splitlines()
     common = count_common_layers(step.image.layers, (json.loads(row) for row in rows if row.startswith("[")))
-    try:
-        _load(host, step, archive, common)
-    except EnvironmentFailure as exc:
-        if not common:
-            raise
-        host.ssh.say(f"{str(exc).removeprefix(f'{step.host}: ')}; sending all layers")
-        _load(host, step, archive, 0)
+    rejection = _load(host, step, archive, common)
+    if rejection and common:
+        host.ssh.say(f"Docker does not reuse its layers for {step.pin.name}; sending all layers")
+        rejection = _load(host, step, archive, 0)
+    if rejection:
+        host.ssh.require_success(f"load {step.pin.name}", Result(1, rejection, ""))
 
 
-def _load(host: ProjectHost, step: Send, archive: Archive, omitted_layers: int) -> None:
+def _load(host: ProjectHost, step: Send, archive: Archive, omitted_layers: int) -> str:
+    """Return why Docker rejects the archive; empty if the host has the pin."""
     size_bytes = 0
 
     def count_bytes() -> Iterator[bytes]:
@@ -157,5 +162,6 @@ def _load(host: ProjectHost, step: Send, archive: Archive, omitted_layers: int) 
     name, layers = step.pin.name, len(step.image.layers)
     arguments = (step.pin.tag, step.platform, json.dumps(step.image.layers))
     with show_progress(f"{step.host}: send {name}"):
-        list(host.pipe(f"load {name}", _LOAD, *arguments, stdin=count_bytes()))
+        rejection = b"".join(host.pipe(f"load {name}", _LOAD, *arguments, stdin=count_bytes()))
     host.ssh.say(f"sent {layers - omitted_layers} of {layers} layers of {name} ({format_size(size_bytes)})")
+    return rejection.decode(errors="replace")
