@@ -120,8 +120,9 @@ def test_an_adopted_image_is_pinned_and_never_removed(lab: SshOperator, registry
     assert "up --pull" in compose(lab, "up", status=1)
     start_by_hand("h2", "old")
     containers, images = on_hosts(lab, "ps", "-aq"), on_hosts(lab, "inspect", "--format={{.Image}}", "shop-web-1")
+    lab.hosts.docker["h2"].run("stop", "shop-web-1")
     compose(lab, "up")
-    assert on_hosts(lab, "ps", "-aq") == containers
+    assert on_hosts(lab, "ps", "-q") == containers
 
     registry.publish("latest", "new")
     compose(lab, "up --pull")

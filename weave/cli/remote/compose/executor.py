@@ -122,7 +122,7 @@ class Executor:
         try:
             if step.update is None:
                 jobs = [name for name, goal in step.goals.items() if goal is Goal.COMPLETED]
-                start(list(step.goals), recreated=step.recreated, jobs=jobs)
+                start(list(step.goals), recreated=step.recreated, kept=step.kept, jobs=jobs)
             else:
                 if step.removed or step.files:
                     start((), recreated=())

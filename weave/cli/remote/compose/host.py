@@ -200,7 +200,7 @@ is_last=$1; shift; remove "$@"
 _STOP = 'compose - stop -- "$@"'
 _START = """
 file=$directory/.weave/releases/$1/compose.json; updated=$2; recreated=$3; removed=$4; jobs=$5; has_new_network=$6
-shift 6; remove $removed
+kept=$7; shift 7; remove $removed
 while [ $# -gt 0 ]; do
     if [ -e "$1" ]; then
         [ "$(sha256sum < "$1" | cut -c-64)" = "$3" ] || fail "$1 has changed during the deployment"
@@ -212,6 +212,7 @@ up() { compose "$file" up --detach --no-deps --pull missing "$@" </dev/null; }
 start() { up "$@" || { [ -n "$has_new_network" ] && up "$@"; }; }
 status=0
 [ -z "$updated" ] || start -- $updated || status=$?
+[ -z "$kept" ] || [ $status != 0 ] || start --no-recreate -- $kept || status=$?
 [ -z "$recreated" ] || [ $status != 0 ] || start --force-recreate -- $recreated || status=$?
 (umask 077; containers > started.new; mv started.new started.json)
 [ $status = 0 ] || exit $status
@@ -360,6 +361,7 @@ class ProjectHost:
         services: Collection[str],
         *,
         recreated: Collection[str],
+        kept: Collection[str] = (),
         has_new_network: bool = False,
         jobs: Collection[str] = (),
         removed: Mapping[str, Model] = frozendict(),
@@ -369,8 +371,14 @@ class ProjectHost:
 
         Each file has a path, the digest of its new content, and the SHA-256 that it must still have.
         """
-        groups = (sorted(set(services) - set(recreated)), recreated, removed, jobs)
-        arguments = (str(number), *map(" ".join, groups), "1" * has_new_network, *(*file for file in files))
+        groups = (sorted(set(services) - {*recreated, *kept}), recreated, removed, jobs)
+        arguments = (
+            str(number),
+            *map(" ".join, groups),
+            "1" * has_new_network,
+            " ".join(kept),
+            *(*file for file in files),
+        )
         self._perform(
             f"start {', '.join(services)}" if services else "prepare an update",
             _START,

@@ -108,6 +108,8 @@ class Start:
     """The source and the digest of each writable file to send."""
     recreated: tuple[str, ...] = ()
     """Services that need a new container, although Compose sees no change."""
+    kept: tuple[str, ...] = ()
+    """Services whose adopted containers stay, although Compose sees their pin as a change."""
     restorable: tuple[str, ...] = ()
     """Services without data, which return to the current release after a failure."""
     followers: tuple[str, ...] = ()
@@ -526,9 +528,15 @@ class _Planner:
             removed=tuple(removed),
             files=tuple(sorted(files)),
             recreated=tuple(name for name in names if self._changes[host, name].is_forced),
+            kept=tuple(name for name in names if self._keeps_adopted_containers(host, name)),
             restorable=tuple(restorable),
             followers=tuple(followers),
         )
+
+    def _keeps_adopted_containers(self, host: str, name: str) -> bool:
+        image = self._releases[host].image_of(name)
+        is_adopted = any(container.image != image for container in self._states[host].containers_of(name))
+        return is_adopted and self._changes[host, name].action not in _REPLACING_ACTIONS
 
     def _choose_goal(self, name: str) -> Goal:
         """Demand a working container only where one can be lost. A new cluster, for one, needs all its members."""
