@@ -75,7 +75,8 @@ class DockerResolverChecker:
             if endpoint.is_local and endpoint.cidrs and not endpoint.is_host
         }
         containers = [TraceEndpoint("", ip, endpoint) for ip, endpoint in ips.values()]
-        confs = [(client, await self._reader.resolv_conf(client)) for client in containers if not client.pod_key]
+        containers = [client for client in containers if not client.pod_key]
+        confs = zip(containers, await self._reader.read_resolv_confs(containers), strict=True)
         return [
             (named_endpoint_at(status, client.address), conf) for client, conf in confs if conf.servers == (DOCKER_DNS,)
         ]

@@ -94,6 +94,12 @@ def read_listener(protocol: int, body: bytes) -> Listener:
     return Listener(protocol, address, port, inode, is_ipv6_only)
 
 
+def read_accept_queue_length(body: bytes) -> int:
+    """Decode one reply to `dump_listeners` for TCP."""
+    _, _, _, length, *_ = read_fixed_header(_REPLY, body)
+    return int(length)
+
+
 def dump_sockets(family: int) -> Message:
     """Request the TCP sockets in the states of `TcpState`."""
     states = sum(1 << state for state in TcpState)

@@ -413,6 +413,8 @@ COLLECTORS: Mapping[str, Any] = {
     "run_command": "",
     "run_in_netns": _run_in_container,
     "run_in_netns_async": _run_in_container_async,
+    "run_on_new_thread": lambda job: job(),
+    "setns_and_run": _run_in_container,
     "send_request": _send_request,
 }
 """The functions that do I/O. Each is replaced in all modules of the diagnosis that have its name."""

@@ -1,26 +1,39 @@
 """Read all interfaces of the attached containers, and the addresses of the host."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from weave.api.control import ContainerAttachment
 from weave.diagnosis.gather.kernel import read_links
 from weave.errors import WeaveError
 from weave.model.addresses import IPInterface
 from weave.net.host import inspection
-from weave.net.host.namespace import namespace, run_in_netns
+from weave.net.host.namespace import namespace
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice
+from weave.system.netns import run_on_new_thread, setns_and_run
+
+
+def scan_containers[T](
+    attachments: Iterable[ContainerAttachment], read: Callable[[ContainerAttachment], T]
+) -> list[tuple[ContainerAttachment, T]]:
+    """Call `read` in the network namespace of each attachment, on one new thread. Skip containers that exit."""
+
+    def scan() -> list[tuple[ContainerAttachment, T]]:
+        results = []
+        for attachment in attachments:
+            if attachment.netns is not None:
+                with suppress(WeaveError), namespace(attachment.netns) as descriptor:
+                    results.append((attachment, setns_and_run(descriptor, partial(read, attachment))))
+        return results
+
+    return run_on_new_thread(scan)
 
 
 def read_links_by_container(attachments: Iterable[ContainerAttachment]) -> dict[str, Sequence[NetworkDevice]]:
-    """Return all interfaces of each container. Skip containers that exit during the scan."""
-    links = {}
-    for attachment in attachments:
-        if attachment.netns is not None and attachment.container not in links:
-            with suppress(WeaveError), namespace(attachment.netns) as descriptor:
-                links[attachment.container] = run_in_netns(descriptor, read_links)
-    return links
+    """Return all interfaces of each container."""
+    return {attachment.container: links for attachment, links in scan_containers(attachments, lambda _: read_links())}
 
 
 def read_host_addresses() -> list[IPInterface]:

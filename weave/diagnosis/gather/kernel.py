@@ -26,7 +26,7 @@ from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
 from weave.net.host import inspection
-from weave.netlink import conntrack, messages, policy_routing
+from weave.netlink import conntrack, messages, policy_routing, sock_diag
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
@@ -370,7 +370,8 @@ def read_interface_state(interface: str, *, reads_sockets: bool = False) -> Inte
         for assigned in usable
         if assigned.ifindex not in attached and any(assigned.cidr.ip in address.network for address in local)
     }
-    stuck = tuple(listener for listener in _read_proc_sockets() if listener.is_stuck) if reads_sockets else ()
+    sockets = _read_proc_sockets([*list_busy_tcp_tables(), "udp", "udp6"]) if reads_sockets else ()
+    stuck = tuple(listener for listener in sockets if listener.is_stuck)
     temporary, disabled = (
         read_text(_SETTINGS / "ipv6/conf" / interface / name) for name in ("use_tempaddr", "disable_ipv6")
     )
@@ -417,22 +418,39 @@ def poll_queues(listeners: tuple[ListeningSocket, ...]) -> tuple[ListeningSocket
     return listeners
 
 
-def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
+def _read_proc_sockets(tables: Iterable[str] = ("tcp", "tcp6", "udp", "udp6")) -> tuple[ListeningSocket, ...]:
+    counts = _count_open_sockets()
     return tuple(
         listener
-        for name in list_used_socket_tables()
+        for name in tables
+        if counts.get(name) != 0
         for listener in parse_socket_table(read_text(THREAD_NET / name), name.removesuffix("6"))
     )
 
 
-def list_used_socket_tables() -> list[str]:
-    """Return those of tcp, tcp6, udp and udp6 in `/proc/net` that have open sockets.
+def _count_open_sockets() -> dict[str, int]:
+    """Return the number of open sockets in each table of `/proc/net`."""
+    statistics = "\n".join(read_text(THREAD_NET / name) for name in ("sockstat", "sockstat6")).lower()
+    return {name: int(count) for name, count in re.findall(r"^(\w+): inuse (\d+)", statistics, re.MULTILINE)}
 
-    Even an empty TCP table takes milliseconds, because the kernel walks the hash table of all network namespaces.
+
+def list_busy_tcp_tables() -> list[str]:
+    """Return those of tcp and tcp6 in `/proc/net` that have more than listeners with an empty accept queue.
+
+    Even an empty TCP table takes milliseconds, because the kernel walks the connections of all network namespaces.
     """
-    statistics = "\n".join(read_text(THREAD_NET / name) for name in ("sockstat", "sockstat6"))
-    unused = re.findall(r"^(\w+): inuse 0\b", statistics.lower(), re.MULTILINE)
-    return [name for name in ("tcp", "tcp6", "udp", "udp6") if name not in unused]
+    counts, families = _count_open_sockets(), {"tcp": socket.AF_INET, "tcp6": socket.AF_INET6}
+    used = [name for name in families if counts.get(name) != 0]
+    return [name for name in used if counts.get(name) != _count_idle_listeners(families[name])]
+
+
+def _count_idle_listeners(family: int) -> int:
+    try:
+        with Netlink(conntrack.NETLINK_SOCK_DIAG) as netlink:
+            listeners = netlink.dump(sock_diag.dump_listeners(family, socket.IPPROTO_TCP), "list the listeners")
+    except NetlinkFailure:  # the kernel lacks sock_diag, so the caller reads the table
+        return 0
+    return sum(not sock_diag.read_accept_queue_length(listener) for listener in listeners)
 
 
 def parse_socket_table(table: str, protocol: str) -> Iterable[ListeningSocket]:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from itertools import islice
 
 from weave.diagnosis.findings.traffic import WaitingConnection, parse_waiting_connections
-from weave.diagnosis.gather.kernel import list_used_socket_tables, read_counters, read_sysctls
+from weave.diagnosis.gather.kernel import list_busy_tcp_tables, read_counters, read_sysctls
 from weave.netlink.conntrack import FiveTuple
 from weave.nft.foreign.reader import read_ruleset
 from weave.system.readings import THREAD_NET, read_text
@@ -26,7 +26,7 @@ def read_waiting_connections() -> list[WaitingConnection]:
 
 def _read_tcp_tables() -> list[WaitingConnection]:
     connections = []
-    for name in sorted({"tcp", "tcp6"}.intersection(list_used_socket_tables())):
+    for name in list_busy_tcp_tables():
         with suppress(FileNotFoundError), (THREAD_NET / name).open(encoding="ascii") as table:  # IPv6 is optional
             connections += parse_waiting_connections(islice(table, 1, 1 + MAX_SOCKETS))
     return connections

@@ -28,6 +28,7 @@ from weave.diagnosis.facts import (
 from weave.diagnosis.findings.containers import container_display_name, dns_names_by_container
 from weave.diagnosis.findings.names import ResolvConf
 from weave.diagnosis.gather import kernel
+from weave.diagnosis.gather.interfaces import scan_containers
 from weave.diagnosis.gather.names import find_resolver_files
 from weave.diagnosis.gather.process import find_process
 from weave.diagnosis.gather.underlay import read_tc_and_xfrm_state
@@ -188,16 +189,26 @@ class KernelStateReader:
 
     async def resolv_conf(self, endpoint: TraceEndpoint) -> ResolvConf:
         """Return the resolver settings of a local container; they are empty if they cannot be read."""
-        with suppress(WeaveError):
-            if files := await trio.to_thread.run_sync(find_resolver_files, self.netns_path_of(endpoint), ()):
-                return files.resolv_conf
-        return ResolvConf()
+        [conf] = await self.read_resolv_confs([endpoint])
+        return conf
+
+    async def read_resolv_confs(self, endpoints: Sequence[TraceEndpoint]) -> list[ResolvConf]:
+        """Return `resolv_conf` for each of some local containers."""
+        paths = {(row.container, row.interface): row.netns for row in self._attachment_manager.attachments()}
+
+        def read(endpoint: TraceEndpoint) -> ResolvConf:
+            path = paths.get(_attachment_key(endpoint))
+            files = None if path is None else find_resolver_files(path, ())
+            return ResolvConf() if files is None else files.resolv_conf
+
+        return await trio.to_thread.run_sync(lambda: [*map(read, endpoints)])
 
     async def read_all_container_facts(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""
         names = dns_names_by_container(self._get_status(), self._get_status().peer_name)
-        attached = [attachment for attachment in self._attachment_manager.attachments() if attachment.netns is not None]
-        inspected = await trio.to_thread.run_sync(_read_interface_states, attached)
+        attachments = self._attachment_manager.attachments()
+        scanned = await trio.to_thread.run_sync(scan_containers, attachments, _read_interface_and_sockets)
+        inspected = [(attachment, state) for attachment, state in scanned if state is not None]
         confirmed = await gather(lambda pair: _confirm_stuck_listeners(*pair), inspected)
         mtus = kernel.device_mtus()
         return [
@@ -339,18 +350,8 @@ def _read_foreign_routes(
     return routes
 
 
-def _read_interface_states(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:
-    """Read the interface state of each container. Skip containers that exit or are replaced during the scan."""
-    inspected = []
-    for attachment in items:
-        assert attachment.netns is not None, "the caller skips containers without a known network namespace"
-        with suppress(WeaveError), namespace(attachment.netns) as descriptor:
-            inside = run_in_netns(
-                descriptor, partial(kernel.read_interface_state, attachment.interface, reads_sockets=True)
-            )
-            if inside is not None:
-                inspected.append((attachment, inside))
-    return inspected
+def _read_interface_and_sockets(attachment: ContainerAttachment) -> InterfaceState | None:
+    return kernel.read_interface_state(attachment.interface, reads_sockets=True)
 
 
 async def _confirm_stuck_listeners(attachment: ContainerAttachment, state: InterfaceState) -> InterfaceState:
