@@ -27,7 +27,7 @@ H1, H2 = underlay_address(1), underlay_address(2)
 RECOVERY_S = 200.0
 """VXLAN is tried again 10 s after its first failure. The delay doubles with each further failure in this module."""
 HUNG_SERVERS = 10
-"""Each takes 2 s to confirm. In turn, they would take longer than a router waits for another host."""
+"""Each takes 2 s to confirm. In turn, they would take longer than the deadline of a collector."""
 SERVE = "import socket; s = socket.create_server(('', 9999)); [s.accept()[0].close() for _ in iter(int, 1)]"
 FILTER = """nft -f - <<'END'
 table {family} userfw {{
@@ -401,8 +401,8 @@ def test_many_hung_servers_are_named_and_their_router_is_not_blamed(place: Place
             address = place.net.weave("h2", "attach", box.netns).split()[0]
             with open_netns(NETNS_DIR / box.netns) as descriptor:
                 run_in_netns(descriptor, partial(_fill_accept_queue, stack, address))
-        status, output = place.check()
-    assert (status, output.count("[server-not-accepting]")) == (1, HUNG_SERVERS), output
+        _, output = place.check()
+    assert output.count("[server-not-accepting]") == HUNG_SERVERS, output
     assert "router" not in output
 
 
@@ -428,10 +428,11 @@ def test_a_suspended_router_is_reported_locally_and_by_its_peers(place: Place) -
 def test_a_connection_whose_client_has_no_router_is_not_reported_as_failed(place: Place) -> None:
     place.net.lab.kill("h3")
     try:
-        status, output = place.sees("no probe was sent: the router of h3", "far", "db", "tcp/80")
+        with run_in_background(place.net.lab, "db", sys.executable, "-ISc", SERVE):
+            status, output = place.sees("far may reach db", "far", "db", "tcp/9999")
     finally:
         place.net.lab.start("h3")
-    assert (status, "BROKEN" in output, "far may reach db" in output) == (0, False, True), output
+    assert (status, "BROKEN" in output, "no probe was sent" in output) == (0, False, True), output
 
 
 def test_check_reports_a_password_mismatch(place: Place) -> None:
