@@ -1,4 +1,4 @@
-"""Identify what findings are about, and `Evaluation`: the judged findings of all hosts before they are merged. No I/O.
+"""Identify what findings are about, and `Evaluation`: the findings of all hosts before they are merged. No I/O.
 
 Collectors name a host as their messages do. `Directory` is the only place that turns such a name into a peer.
 """

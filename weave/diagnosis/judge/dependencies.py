@@ -69,12 +69,12 @@ def report_stopped_sites(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def link_dependencies(
-    findings: Sequence[Finding], judged: Sequence[tuple[DependencyObservations, CheckResult]], directory: Directory
+    findings: Sequence[Finding], results: Sequence[tuple[DependencyObservations, CheckResult]], directory: Directory
 ) -> list[Finding]:
     """Add the first error of each failed connection, and mark the symptoms of all its clients as explained."""
-    dependencies = [dependency for dependency, _ in judged]
+    dependencies = [dependency for dependency, _ in results]
     failed, untested = [], []
-    for dependency, result in judged:
+    for dependency, result in results:
         client_ids = _list_clients([dependency.client_id], dependencies)
         if (error := _find_error(dependency, result)) is not None:
             failed.append(_FailedConnection(dependency, error, client_ids))

@@ -47,7 +47,7 @@ def build_report(observations: Observations, *, record: bool = False) -> CheckRe
 
 
 def build_evaluation(observed: NetworkObservations) -> Evaluation:
-    """Judge the observations as `build_report` does, but merge no findings. The reader is on none of the hosts."""
+    """Evaluate the observations as `build_report` does, but merge no findings. The reader is on none of the hosts."""
     findings = name_remote_hosts(link_host_findings(_list_network_findings(observed)), local_host="")
     peers = observed.directory.peers
     return Evaluation(
@@ -133,8 +133,8 @@ def _judge_site_paths(site: SiteObservations) -> list[CheckResult]:
 def _link_dependencies(
     findings: Sequence[Finding], dependencies: Sequence[DependencyObservations], directory: Directory
 ) -> list[Finding]:
-    judged = [(dependency, judge(dependency.connection)) for dependency in dependencies]
-    return link_dependencies(findings, judged, directory)
+    results = [(dependency, judge(dependency.connection)) for dependency in dependencies]
+    return link_dependencies(findings, results, directory)
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:
