@@ -22,6 +22,7 @@ from tests.sites.proxies import CADDY, TRAEFIK, WEAVE_PROVIDER, mount_program
 
 START_S = 2
 BASELINE_UPDATES = 2
+IDLE_UPDATES = 3
 KEEP_ALIVE = "keep-alive:web"
 PATHS = {
     "traefik": "through Traefik",
@@ -77,7 +78,8 @@ def measure(args: argparse.Namespace) -> Result:
             load.wait_for_version("first")
             baseline = [_update_by_compose(operator, load, f"c{number}") for number in range(BASELINE_UPDATES)]
             updates = [_update_by_weave(operator, load, f"w{number}") for number in range(args.updates)]
-    return summarize(updates, baseline)
+        idle = [_update_by_weave(operator, None, f"i{number}") for number in range(IDLE_UPDATES)]
+    return summarize(updates, baseline, idle)
 
 
 def _write_project(operator: Operator, version: str) -> None:
@@ -110,7 +112,7 @@ def _update_by_compose(operator: Operator, load: Load, version: str) -> Update:
     return Update(load.wait_for_version(version), command_s)
 
 
-def _update_by_weave(operator: Operator, load: Load, version: str) -> Update:
+def _update_by_weave(operator: Operator, load: Load | None, version: str) -> Update:
     daemon = operator.hosts.docker["h2"]
     _write_project(operator, version)
     started_at = time.time()
@@ -121,10 +123,10 @@ def _update_by_weave(operator: Operator, load: Load, version: str) -> Update:
     times = {event["Action"]: event["timeNano"] / 1e9 for event in map(json.loads, lines)}
     listening_at = float(daemon.run("logs", f"{PROJECT}-web-1").partition("\n")[0])
     overhead_s = times["rename"] - times["create"] - (listening_at - times["start"])
-    return Update(load.wait_for_version(version), ended_at - started_at, overhead_s)
+    return Update(() if load is None else load.wait_for_version(version), ended_at - started_at, overhead_s)
 
 
-def summarize(updates: Sequence[Update], baseline: Sequence[Update]) -> Result:
+def summarize(updates: Sequence[Update], baseline: Sequence[Update], idle: Sequence[Update]) -> Result:
     """Return the lost requests of each path, and the verdicts."""
     sides = {"weave compose up": updates, "docker compose up": baseline}
     rows = [
@@ -139,13 +141,15 @@ def summarize(updates: Sequence[Update], baseline: Sequence[Update]) -> Result:
     delay_s = max(response.seconds for response in responses if not response.is_lost)
     lossless = "requests lost through Traefik, nginx, a name and a service IP"
     baseline_lost = [count_lost(update.responses).total() for update in baseline]
-    overheads = [update.overhead_s for update in updates]
+    overheads = [update.overhead_s for update in idle]
+    loaded = [update.overhead_s for update in updates]
     verdicts = [
         Verdict("lost", lost.total() - lost["caddy"] - lost[KEEP_ALIVE], 0, AT_MOST, what=lossless),
         Verdict("lost-caddy", lost["caddy"], 2, AT_MOST, what="requests lost through Caddy"),
         Verdict("keep-alive-breaks", breaks, 1, AT_MOST, what="breaks of a keep-alive connection in one update"),
         Verdict("delay", delay_s, 3.5, AT_MOST, "s", what="the slowest request"),
         Verdict.of("overhead", overheads, 4, AT_MOST, "s", what="replacing one container, beyond its start time"),
+        Verdict.of("overhead-loaded", loaded, NO_GOAL, AT_MOST, "s", what="the same under load, with the drain"),
         Verdict.of("lost-baseline", baseline_lost, NO_GOAL, AT_MOST, what="requests lost by one `docker compose up`"),
     ]
     return Result("updates", rows, verdicts, [f"{len(updates)} updates with {len(responses)} requests"])

@@ -115,6 +115,17 @@ def test_a_single_replica_that_stops_first_keeps_its_name_and_its_ip(operator: O
     assert_one_serving_copy(operator)
 
 
+def test_a_single_replica_that_exits_after_the_switch_is_restored_with_its_ip(operator: Operator) -> None:
+    old = deploy(operator)
+    with send_load(operator.hosts.docker["h1"], "cached:web") as load:
+        write_release(operator, command=["timeout", "4", *PYTHON, "serve", "short-lived", "0"])
+        output = operator.run("up", status=1)
+        print(output)
+        assert "has exited" in output
+        load.wait_for_version(old)
+    assert_one_serving_copy(operator)
+
+
 def test_a_release_that_never_becomes_ready_gets_no_request(operator: Operator) -> None:
     old = deploy(operator)
     with send_load(operator.hosts.docker["h1"], *PATHS) as load:

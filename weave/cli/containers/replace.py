@@ -20,7 +20,7 @@ ROUTER_TIMEOUT_S = 60.0
 @click.command(epilog="Example: weave replace --old web --new web2 --detach; docker start web2")
 @click.option("--old", default="", metavar="CONTAINER", help="Drain this container.")
 @click.option("--new", default="", metavar="CONTAINER", help="Keep this container on standby until it is ready.")
-@click.option("--monitor", type=Duration(), help="Keep --old until --new has run for this time.")
+@click.option("--monitor", type=Duration(), help="Keep --old until --new has served for this time.")
 @click.option("--after", default="", metavar="ID", help="Without --old: the full ID of the drained predecessor.")
 @click.option("--detach", is_flag=True, help="Do not wait for the result.")
 def replace(old: str, new: str, monitor: int | None, after: str, detach: bool) -> None:

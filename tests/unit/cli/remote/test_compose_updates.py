@@ -41,7 +41,7 @@ def plan_updates(release: Release, *containers: Container, hosts: str = "a", rep
 
 def test_a_site_starts_first_and_only_its_first_host_monitors() -> None:
     updates = plan_updates(build_release(web=service(**SITE)), hosts="ab")
-    assert updates == [Update(Method.START_FIRST, outdated=("old",), monitor_s=seconds) for seconds in (5, 0)]
+    assert updates == [Update(Method.START_FIRST, outdated=("old",), monitor_s=seconds) for seconds in (2, 0)]
 
 
 def test_a_worker_starts_first_only_on_request() -> None:

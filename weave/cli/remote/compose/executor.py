@@ -16,7 +16,7 @@ from weave.cli.remote.compose.moves import Move
 from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Remove, Start, Step, Upload
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.state import HostState
-from weave.cli.remote.compose.updates import Method
+from weave.cli.remote.compose.updates import Method, Update
 from weave.errors import EnvironmentFailure
 
 READY_TIMEOUT_S = 600.0
@@ -119,6 +119,8 @@ class Executor:
             removed=self._define(step.host, step.removed),
             files=[(state.resolve(source), digest, state.content_of(source)) for source, digest in step.files],
         )
+        starts_first = step.update is not None and step.update.method is Method.START_FIRST
+        is_restorable = bool(step.restorable) and not starts_first  # the router keeps the old container
         try:
             if step.update is None:
                 jobs = [name for name, goal in step.goals.items() if goal is Goal.COMPLETED]
@@ -127,13 +129,12 @@ class Executor:
                 if step.removed or step.files:
                     start((), recreated=())
                 (name,) = step.goals
-                self._hosts[step.host].replace(
-                    self._number, name, self._plan.releases[step.host].scale_of(name), step.update
-                )
-            if step.update is None or step.update.method is not Method.START_FIRST:  # the router has monitored it
-                self._await(step.host, step.goals)
+                scale = self._plan.releases[step.host].scale_of(name)
+                self._hosts[step.host].replace(self._number, name, scale, step.update)
+            is_restorable = bool(step.restorable)
+            self._await(step.host, step.goals)
         except EnvironmentFailure as exc:
-            if not step.restorable:
+            if not is_restorable:
                 raise
             raise EnvironmentFailure(f"{exc}. {self._restore(step)}") from exc
 
@@ -142,11 +143,21 @@ class Executor:
         number, names = self._states[step.host].record.current, ", ".join(step.restorable)
         assert number is not None
         try:
-            self._hosts[step.host].start(number, [*step.restorable, *step.followers], recreated=step.followers)
+            if step.update is not None:
+                self._revert_update(step, step.update, number)
+            if services := [*(step.restorable if step.update is None else ()), *step.followers]:
+                self._hosts[step.host].start(number, services, recreated=step.followers)
             self._await(step.host, dict.fromkeys(step.restorable, Goal.SETTLED))
         except EnvironmentFailure as exc:
             return f"The previous release of {names} does not start either: {exc}"
         return f"{step.host} runs the previous release of {names} again"
+
+    def _revert_update(self, step: Start, update: Update, number: int) -> None:
+        """Replace the new containers. Compose would give their successors other names, and so other IPs."""
+        host, (name,) = self._hosts[step.host], step.goals
+        failed = tuple(row.id for row in host.list_containers() if row.service == name and row.release == self._number)
+        reversal = Update(Method.STOP_FIRST, outdated=failed, keeps_names=update.keeps_names)
+        host.replace(number, name, self._states[step.host].current.scale_of(name), reversal)
 
     def _await(self, name: str, goals: Mapping[str, Goal]) -> None:
         _allow_interrupt()

@@ -231,8 +231,9 @@ ids() {{ list -q --no-trunc --filter "label=com.docker.compose.service=$service"
 name_of() {{ docker container inspect --format '{{{{.Name}}}}' "$1" | cut -c2-; }}
 up() {{ compose "$file" up --no-deps --pull missing "$@" -- "$service" </dev/null; }}
 start() {{ up --detach --no-recreate --scale "$service=$(ids | wc -l)"; }}
-exists() {{ [ -n "$(ids --filter "id=$1")" ]; }}
-is_running() {{ [ -n "$(ids --filter "id=$1" --filter status=running)" ]; }}
+matches() {{ matched=$(ids "$@") || exit; [ -n "$matched" ]; }}
+exists() {{ matches --filter "id=$1"; }}
+is_running() {{ matches --filter "id=$1" --filter status=running; }}
 drain() {{ [ "$method" = stop-first ] || ! is_running "$1" || weave replace --old "$1"; }}
 discard() {{ docker stop "$1" >/dev/null; docker rm "$1" >/dev/null; }}
 create() {{

@@ -494,8 +494,7 @@ class _Planner:
             yield self._start(host, others, removed)
             removed = ()
         for name, update in updates.items():
-            step = replace(self._start(host, [name], removed), update=update)
-            yield replace(step, restorable=()) if update.method is Method.START_FIRST else step
+            yield replace(self._start(host, [name], removed), update=update)
             removed = ()
 
     def _start(self, host: str, names: Sequence[str], removed: Sequence[str]) -> Start:

@@ -13,12 +13,13 @@ from math import ceil
 from weave.api.services import LABEL
 from weave.api.sites import SITE_LABEL
 from weave.cli.remote.compose import places
-from weave.cli.remote.compose.health import STABLE_S
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.release import Release
 from weave.cli.remote.compose.state import HostState
 from weave.model.go_booleans import FALSE
 
+DEFAULT_MONITOR_S = 2
+"""It overlaps the drain, and so adds less than a second to an update."""
 MAX_MONITOR_S = 600
 START_INTERVAL = "500ms"
 START_INTERVAL_API = (1, 44)
@@ -64,7 +65,7 @@ class Update:
     surplus: tuple[str, ...] = ()
     """The IDs of the containers to remove first, such as the remains of an interrupted update."""
     monitor_s: int = 0
-    """How long the first new container must run before its predecessor stops."""
+    """How long the first new container must serve before its predecessor stops."""
     keeps_names: bool = True
 
     def describe(self, service: str) -> str:
@@ -98,7 +99,7 @@ def plan_update(
     serving = [row for other in states.values() for row in other.containers_of(name) if row.is_working]
     has_other_replica = len(serving) > (1 if kept[0].is_working else 0)
     stop_first = Method.DRAIN_FIRST if has_other_replica else Method.STOP_FIRST
-    monitor_s = _parse_duration(config["monitor"]) if "monitor" in config else 0 if kept[0].health else STABLE_S
+    monitor_s = _parse_duration(config["monitor"]) if "monitor" in config else DEFAULT_MONITOR_S
     definitions = (service, state.current.services.get(name, {}))
     return Update(
         method=stop_first if reason else Method.START_FIRST,

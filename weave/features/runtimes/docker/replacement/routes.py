@@ -11,7 +11,7 @@ _NEW = ArgumentSpec(
     "new", ArgumentType.TEXT, "The Docker container to keep on standby until it is ready.", "5f2c9a01d4e7"
 )
 _MONITOR = ArgumentSpec(
-    "monitor", ArgumentType.DURATION, "How long `new` must run before `old` stops.", 5, maximum=MAX_GRACE_S
+    "monitor", ArgumentType.DURATION, "How long `new` must serve before `old` stops.", 5, maximum=MAX_GRACE_S
 )
 _AFTER = ArgumentSpec(
     "after", ArgumentType.TEXT, "Without `old`: the full ID of the drained predecessor.", "c0ffee0c0ffe"

@@ -40,7 +40,7 @@ class Replacement:
     new: str
     phase: Phase
     monitor_s: int = 0
-    """How long the new container must have run before the old container stops."""
+    """How long the new container must serve before the old container stops."""
     ports: frozenset[int] = frozenset()
     """The TCP ports on which the old container listens."""
     unused_ports: frozenset[int] = frozenset()

@@ -196,8 +196,7 @@ class Switch:
             traffic = await self._poll_traffic()
             now = trio.current_time()
             timeout_s = PROXY_TIMEOUT_S if traffic.is_reused_by(proxies) else DNS_TTL_S
-            is_monitored = self._replacement.new and now < self._running_since + self._replacement.monitor_s
-            if now >= begin + timeout_s and not is_monitored:
+            if now >= begin + max(timeout_s, self._replacement.monitor_s):
                 return
 
     async def _wait_with_hold(self, endless: frozenset[Connection], timeout_s: float) -> None:
