@@ -169,7 +169,7 @@ ROUTER_NOT_RUNNING = Failure(
     "router-not-running",
     "router",
     "the router is not running: nothing listens at {socket}",
-    remedy="select another socket with `weave --socket`, ask another host with `ssh -t HOST sudo weave check`, "
+    remedy="select another socket with `weave --socket`, run this command on a host through `ssh -t HOST sudo`, "
     "or start the router",
     fix_command="{command}",
 )
