@@ -51,6 +51,7 @@ ARGUMENTS = {
     "notify add": "phone",
     "notify pause": "2h",
     "notify rm": "phone",
+    "policy allow": "web db tcp/80",
     "policy apply": "shut.yaml",
     "policy diff": "shut.yaml",
     "policy rm": "db",

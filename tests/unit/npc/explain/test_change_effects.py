@@ -48,7 +48,7 @@ def cluster(*policies: Any) -> ClusterSnapshot:
 
 
 WEB, CLIENT, JOB = (end_at(cluster(), pod.addresses[0]) for pod in PODS.values())
-HISTORY = CollectedFlowHistory([flow(CLIENT, WEB), flow(JOB, WEB)], owners_of(cluster()), (), {})
+HISTORY = CollectedFlowHistory([flow(CLIENT, WEB), flow(JOB, WEB)], owners_of(cluster()), (), {}, {})
 
 
 def test_new_ports_and_lifted_http_rules_are_listed() -> None:
