@@ -9,12 +9,14 @@ from weave.diagnosis.gather.kernel import list_busy_tcp_tables, read_counters, r
 from weave.netlink.conntrack import FiveTuple
 from weave.nft.foreign.reader import read_ruleset
 from weave.system.readings import THREAD_NET, read_text
+from weave.system.shared_readings import read_once
 from weave.system.tcp_sockets import read_tcp_sockets
 
 MAX_SOCKETS = 10_000
 """The number of TCP sockets that are read per IP version."""
 
 
+@read_once
 def read_waiting_connections() -> list[WaitingConnection]:
     """Return the waiting TCP connections, except the router's probes and health checks."""
     if not (first := _read_tcp_tables()):
