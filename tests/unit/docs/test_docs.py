@@ -66,6 +66,12 @@ def test_files_of_the_project_that_are_named_exist(document: Path) -> None:
     assert sorted(path for path in named - meant_otherwise if not (ROOT / path).exists()) == []
 
 
+def test_each_behaviour_of_docker_names_a_test_that_exists() -> None:
+    named = re.findall(r"`(tests/[\w/.]+)::(\w+)`", (ROOT / "docs/dev/docker.md").read_text(encoding="utf-8"))
+    assert len(named) > 10
+    assert [name for path, name in named if f"def {name}(" not in (ROOT / path).read_text(encoding="utf-8")] == []
+
+
 def _sources() -> str:
     return "\n".join(path.read_text(encoding="utf-8") for path in sorted((ROOT / "weave").rglob("*.py")))
 
