@@ -18,7 +18,7 @@ from tests.home_lab import ipv6, public_dns
 from tests.home_lab.host import BootedHost
 from tests.lab.busybox import rootfs, rootfs_with
 from tests.lab.documented_commands import wait_for_recreations
-from tests.lab.wan.acme import TRAEFIK_ENTRYPOINT, CertificateAuthority
+from tests.lab.wan.acme import TRAEFIK_ENTRYPOINT, CertificateAuthority, traefik_rootfs
 from tests.lab.wan.underlay import INTERNET_IP, NAS_IP, WanUnderlay
 from tests.programs import PROJECT, package_file
 from weave.lab import kernel
@@ -82,7 +82,7 @@ class HomeLab:
         shutil.copytree(EXAMPLE, self.shared / "home-lab")
         shutil.copy(Path(__file__).with_name("repack.sh"), self.shared)
         (self.shared / "busybox.tar").write_bytes(rootfs())
-        (self.shared / "traefik.tar").write_bytes(self.authority.traefik_rootfs())
+        (self.shared / "traefik.tar").write_bytes(traefik_rootfs(self.authority.api_certificate))
         (self.shared / "redis.tar").write_bytes(rootfs_with(package_file("/usr/bin/redis-server")))
         password_hash = self.underlay.succeed("internet", f"openssl passwd -apr1 {PASSWORD}").strip()
         (self.shared / "photos.env").write_text(f"LOGIN='{USER}:{password_hash}'\n")

@@ -3,7 +3,7 @@
 internet ── vps: traefik ══ WireGuard ══ home1: web ── sleeve, through both NATs ── office1: db
                ╚════════════ WireGuard ══════════════════════════════════════════════╝
 
-Traefik has the Compose file of docs/sites.md. The test starts each service by hand, and adds `guest` on the VPS, which
+Traefik is examples/proxy. The test starts each service by hand, and adds `guest` on the VPS, which
 the policy denies.
 """
 
@@ -77,11 +77,8 @@ class Shop:
 
 
 def write_compose_files(directory: Path) -> dict[str, Path]:
-    """Write the documented projects, with the options of the HTTP challenge; return each project's file."""
+    """Write the documented projects; return each project's file."""
     edge = yaml.safe_load(readme.TRAEFIK_FILE)
-    https, http_challenge, *_ = map(yaml.safe_load, readme.read_yaml_blocks("sites.md", "Get a certificate"))
-    edge["services"]["traefik"]["command"] += https + http_challenge
-    edge["services"]["traefik"]["ports"].append("443:443")
     [shop] = map(yaml.safe_load, readme.read_yaml_blocks("home-and-vps.md", "Serve a site from home"))
     shop["services"]["guest"] = {"image": "busybox", "command": "sleep 1d"}
     files = {"edge": directory / "edge.yaml", "shop": directory / "shop.yaml"}
@@ -102,7 +99,9 @@ def authority(wan: Wan, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ac
 @pytest.fixture(scope="module")
 def shop(wan: Wan, authority: acme.CertificateAuthority) -> Iterator[Shop]:
     daemons = {service: wan.docker[host] for service, host in SERVICE_HOSTS.items()}
-    readme.add_images(traefik=daemons["traefik"], web=daemons["web"], db=daemons["db"], authority=authority)
+    readme.add_images(
+        traefik=daemons["traefik"], web=daemons["web"], db=daemons["db"], acme_certificate=authority.api_certificate
+    )
     files = write_compose_files(wan.docker["vps"].place)
     for host in PROXY_HOSTS:
         wan.docker[host].create_network("proxy", "--opt", "subnet=own")

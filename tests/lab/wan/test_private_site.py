@@ -40,10 +40,7 @@ def read_documented(pattern: str) -> str:
 
 def read_projects() -> dict[str, object]:
     edge = yaml.safe_load(readme.TRAEFIK_FILE)
-    edge["services"]["traefik"]["command"] += yaml.safe_load(
-        readme.read_yaml_blocks("sites.md", "Get a certificate")[0]
-    )
-    edge["services"]["traefik"]["ports"].append("443:443")
+    del edge["services"]["traefik"]["command"][-3:]  # the lab has no DNS provider, so Traefik signs its certificate
     photos = yaml.safe_load(readme.read_yaml_blocks("sites.md", "Add a site")[0])
     photos["services"]["web"]["labels"] |= yaml.safe_load(*readme.read_yaml_blocks(GUIDE.name, RECIPE))
     return {"edge": edge, "photos": photos}

@@ -63,6 +63,10 @@ def weave(states, own, *arguments):
             return {"token": f"token-of-{HOST}"}
         case ("network", "ls", "--json"):
             return own["weave_networks"]
+        case ("sites", "--json"):
+            return {"Proxies": [{"Workload": name, "Type": "traefik"} for name in own.get("proxies", ())]}
+        case ("sites", "proxy", command, "--", name):
+            return update(proxies=[name] if command == "add" else [])
         case ("check", *_):
             if arguments != ("check", "--json"):
                 log(" ".join(("weave", *arguments)))

@@ -28,7 +28,16 @@ from weave.cli.remote.compose.images.resolver import ImagePlan, ImageRequest, Im
 from weave.cli.remote.compose.local_registry import LocalRegistry
 from weave.cli.remote.compose.mover import Mover
 from weave.cli.remote.compose.moves import Move
-from weave.cli.remote.compose.plan import CreateNetwork, Intent, Plan, Step, begin_record, commit_record, make_plan
+from weave.cli.remote.compose.plan import (
+    CreateNetwork,
+    Intent,
+    Plan,
+    SetProxy,
+    Step,
+    begin_record,
+    commit_record,
+    make_plan,
+)
 from weave.cli.remote.compose.project import Project
 from weave.cli.remote.compose.release import Release
 from weave.cli.remote.compose.state import Container, HostState, Record, Registry
@@ -37,6 +46,7 @@ from weave.errors import EnvironmentFailure, LocalError
 LOCK_TIMEOUT_S = 900.0
 """How long a deployment waits for another one."""
 LOCK_POLL_S = 2.0
+LIST_PROXIES = ("list the proxies", "weave sites --json")
 
 States = Mapping[str, HostState]
 
@@ -85,7 +95,8 @@ class Deployment:
             if not probed and any(release.services for release in target.intent.releases.values()):
                 self._probed = target.intent.releases
                 states = self._read_again(states)
-            target = replace(target, intent=replace(target.intent, known_networks=self._list_networks(target, states)))
+            networks, proxies = self._list_networks(target, states), self._list_proxies(target)
+            target = replace(target, intent=replace(target.intent, known_networks=networks, known_proxies=proxies))
             plan, images = self._plan(target, states)
             self._require_consent(plan, target, images.states)
             self._print(plan, images, target)
@@ -151,6 +162,14 @@ class Deployment:
                     return list(first.ssh.read_json("list weave's networks", "weave network ls --json"))
         return []
 
+    def _list_proxies(self, target: Target) -> list[str]:
+        """Return the network's proxies, if the project has a proxy."""
+        return (
+            [proxy["Workload"] for proxy in next(iter(self._hosts.values())).ssh.read_json(*LIST_PROXIES)["Proxies"]]
+            if target.intent.proxy
+            else []
+        )
+
     def _list_involved(self, plan: Plan, states: States) -> list[str]:
         """Return the hosts that get a record. A host that has never had a service stays untouched."""
         return [
@@ -210,6 +229,8 @@ class Deployment:
             for step in plan.preparation:
                 if isinstance(step, CreateNetwork) and step.host == name:
                     lines.append(f"create the external network {step.arguments[-1]}")
+                elif isinstance(step, SetProxy) and step.host == name:
+                    lines.append(f"{step.action} the proxy {step.workload}")
             if lines and plan.releases[name].services and states[name].record.current is None:
                 lines.insert(0, f"deploy to {states[name].directory}")
             host.ssh.say("\n".join([*(lines or ["no change"]), *target.notes.get(name, ()), *images.notes[name]]))

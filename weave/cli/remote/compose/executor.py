@@ -13,7 +13,7 @@ from weave.cli.remote.compose.health import Goal
 from weave.cli.remote.compose.host import ProjectHost
 from weave.cli.remote.compose.mover import Mover
 from weave.cli.remote.compose.moves import Move
-from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Remove, Start, Step, Upload
+from weave.cli.remote.compose.plan import Await, CreateNetwork, Plan, Remove, SetProxy, Start, Step, Upload
 from weave.cli.remote.compose.project import Model
 from weave.cli.remote.compose.state import HostState
 from weave.cli.remote.compose.updates import Method, Update
@@ -61,6 +61,9 @@ class Executor:
                     host.upload(self._number, self._pack(step.host))
                 case CreateNetwork():
                     host.create_network(step.arguments)
+                case SetProxy():
+                    command = "add" if step.is_proxy else "rm"
+                    host.ssh.read(f"{step.action} the proxy", 'weave sites proxy "$1" -- "$2"', command, step.workload)
                 case Remove():
                     if step.precedes_start:
                         _defer_interrupt()

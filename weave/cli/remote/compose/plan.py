@@ -49,6 +49,9 @@ class Intent:
     """The services whose data follows them to their hosts."""
     unreachable: Collection[str] = ()
     """The hosts without services that are skipped because they are off."""
+    proxy: str = ""
+    """The workload that is a proxy of sites while a host has it."""
+    known_proxies: Collection[str] = ()
 
     @property
     def dependencies(self) -> dict[str, Mapping[str, Model]]:
@@ -76,6 +79,20 @@ class CreateNetwork:
 
     host: str
     arguments: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SetProxy:
+    """Give a workload the routes of all sites, or withdraw them. This applies to the whole network."""
+
+    host: str
+    workload: str
+    is_proxy: bool
+
+    @property
+    def action(self) -> str:
+        """Return the verb of the printed plan."""
+        return "declare" if self.is_proxy else "withdraw"
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +135,7 @@ class Start:
     """How the router replaces the containers of the step's only service."""
 
 
-type Step = Upload | CreateNetwork | Remove | Move | Await | Start
+type Step = Upload | CreateNetwork | SetProxy | Remove | Move | Await | Start
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,6 +413,7 @@ class _Planner:
         return sorted(filter(self._concerns, present.difference(self._releases[host].services, self._intent.unmanaged)))
 
     def _prepare(self, number: int | None) -> Iterator[Step]:
+        proxy = self._intent.proxy.partition("/")[2]
         for host, release in self._releases.items():
             state = self._states[host]
             if (
@@ -405,8 +423,11 @@ class _Planner:
             ):
                 yield Upload(host)
             known = self._intent.known_networks
-            for arguments in preconditions.plan_external_networks(host, release.model, self._states, known):
+            for arguments in preconditions.plan_external_networks(host, release.model, self._states, known, proxy):
                 yield CreateNetwork(host, tuple(arguments))
+        has_proxy = any(proxy in services for services in self._placement.values())
+        if has_proxy != (self._intent.proxy in self._intent.known_proxies):
+            yield SetProxy(next(iter(self._releases)), self._intent.proxy, has_proxy)
 
     def _list_needs(self, host: str, name: str) -> Iterator[tuple[Unit, Model]]:
         """Yield the dependencies of a service. Of a replicated service, it needs the local replica if there is one."""

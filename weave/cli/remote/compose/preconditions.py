@@ -13,6 +13,8 @@ from weave.cli.remote.compose.state import MISSING, HostState
 from weave.cli.remote.reports import peer_name_of, require_one_network
 from weave.errors import LocalError
 
+_ISOLATED = ("--driver=weave", "--opt=subnet=own")
+
 
 def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) -> None:
     """Raise `LocalError` if the hosts are not of one network, or if the project runs on a host that is not listed."""
@@ -98,11 +100,12 @@ def require_sources(
 
 
 def plan_external_networks(
-    host: str, model: Model, states: Mapping[str, HostState], known: Sequence[NetworkReport]
+    host: str, model: Model, states: Mapping[str, HostState], known: Sequence[NetworkReport], proxy: str = ""
 ) -> list[list[str]]:
     """Return the arguments of `docker network create` for each external network that a host lacks.
 
     Raise `LocalError` if weave does not know such a network, or if a bridge has the name of a weave network.
+    The networks of the service `proxy` may be new, because a proxy is deployed before its sites.
     """
     commands = []
     for key, network in model.get("networks", {}).items():
@@ -116,7 +119,7 @@ def plan_external_networks(
         if existing is not None or not network.get("external"):
             continue
         rows = [row for row in known if (row["Name"], row["Scope"]) == (name, "global")]
-        if not rows:
+        if not rows and key not in model["services"].get(proxy, {}).get("networks", ()):
             raise LocalError(
                 f"{host} lacks the external network {name}, and no other host has a weave network of that name; "
                 f"create it on one host: docker network create -d weave --opt subnet=own {name}"
@@ -124,7 +127,8 @@ def plan_external_networks(
         attachments = [service.get("networks", {}).get(key) or {} for service in model["services"].values()]
         has_static_ip = any("ipv4_address" in attachment for attachment in attachments)
         namesakes = [state.networks[name] for state in states.values() if name in state.networks]
-        commands.append([*_network_options(rows[0]["Subnets"], namesakes, has_static_ip=has_static_ip), "--", name])
+        options = _network_options(rows[0]["Subnets"], namesakes, has_static_ip=has_static_ip) if rows else _ISOLATED
+        commands.append([*options, "--", name])
     return commands
 
 

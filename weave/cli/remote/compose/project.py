@@ -37,6 +37,12 @@ class Project:
         """Return the rendered services."""
         return self.model.get("services") or {}
 
+    @property
+    def proxy(self) -> str:
+        """Return the workload that `x-weave` makes a proxy of sites; empty if there is none."""
+        service = self.model.get("x-weave", {}).get("proxy")
+        return f"{self.name}/{service}" if service else ""
+
     @cached_property
     def unlisted(self) -> frozenset[str]:
         """Return the services with a profile that no host lists, which weave neither starts nor removes."""
@@ -107,11 +113,12 @@ def parse_project(model: Model, host_lists: Sequence[Sequence[str]]) -> Project:
     extension = model.get("x-weave")
     if not isinstance(extension, dict) or not isinstance(extension.get("hosts"), dict) or not extension["hosts"]:
         raise LocalError(f"the Compose file should list the services of each host at its top level: {EXAMPLE}")
-    if unknown := sorted(extension.keys() - {"hosts", "build"}):
-        raise LocalError(f"x-weave has the unknown key {unknown[0]!r}; its keys are `hosts` and `build`")
+    if unknown := sorted(extension.keys() - {"hosts", "build", "proxy"}):
+        raise LocalError(f"x-weave has the unknown key {unknown[0]!r}; its keys are `hosts`, `build` and `proxy`")
     if extension.get("build", "host") != "host":
         raise LocalError("x-weave.build should be `host`; omit it to build on this machine")
-    hosts = {host: services or [] for host, services in extension["hosts"].items()}  # Compose 2.26 prints [] as null
+    # Compose 2.26 prints [] as null.
+    hosts = {unescape(host): services or [] for host, services in extension["hosts"].items()}
     complete_lists = [names for names in host_lists if hosts.keys() <= set(names)]
     host_order = complete_lists[-1] if complete_lists else [name for names in host_lists for name in names]
     for host, services in hosts.items():
@@ -119,6 +126,8 @@ def parse_project(model: Model, host_lists: Sequence[Sequence[str]]) -> Project:
             raise LocalError(f"the order of the host {host!r} is unknown; list it directly in x-weave.hosts")
         if not isinstance(services, list) or not all(isinstance(service, str) for service in services):
             raise LocalError(f"x-weave.hosts.{host} should be a list of services, such as [web, db] or []")
+    if "proxy" in extension and not any(extension["proxy"] in services for services in hosts.values()):
+        raise LocalError("x-weave.proxy should name the Traefik among the services of x-weave.hosts")
     return Project(model, {host: tuple(dict.fromkeys(hosts[host])) for host in host_order if host in hosts})
 
 

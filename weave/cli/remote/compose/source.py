@@ -65,7 +65,7 @@ class Source:
             model = self._load(output)
             click.echo(output.stderr, err=True, nl=False)
             inactive = set(_require_success(listing.result()).split()) - model["services"].keys()
-            project = parse_project(model, host_lists)
+            project = self._interpolate_hosts(parse_project(model, host_lists))
             listed = sorted(filter(project.hosts_of, inactive))
             # Inactive services may conflict with each other, as a CPU and a GPU variant do, so each is rendered alone.
             outputs = pool.map(partial(render, "--"), listed)
@@ -80,6 +80,13 @@ class Source:
             host: tuple(name for name in names if name not in errors) for host, names in project.placement.items()
         }
         return replace(project, placement=placement, inactive=frozenset(inactive), errors=errors)
+
+    def _interpolate_hosts(self, project: Project) -> Project:
+        """Replace the variables in the names of the hosts, because Compose interpolates no keys."""
+        names = self.interpolate(list(project.placement))
+        if not all(names) or len(set(names)) < len(names):
+            raise LocalError(f"the variables in x-weave.hosts give empty or repeated hosts: {names}")
+        return replace(project, placement=dict(zip(names, project.placement.values(), strict=True)))
 
     def read_variables(self, names: Collection[str]) -> dict[str, str]:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
