@@ -2,16 +2,18 @@
 
 `weave provision` needs systemd, so the lab connects the hosts instead. The tutorial installs with the README's
 commands, which tests/install/readme.sh runs, as it does the final `apt-get purge`. Here, `poweroff` cuts the host's
-links, and `ssh` enters the host's namespaces. The images are built from this machine's programs.
+links, and `ssh` enters the host's namespaces. The images are built from this machine's programs. The operator's
+machine is the lab's switch, on which Pebble stands in for Let's Encrypt.
 """
 
 import os
 import pty
 import re
 import shlex
+import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,14 +21,16 @@ import pytest
 
 from tests.lab.dockerd import Dockerd, DockerHosts, docker_hosts
 from tests.lab.documented_commands import wait_for_recreations
+from tests.lab.wan import acme
+from tests.lab.wan.underlay import INTERNET_IP
 from tests.lab.world import LAB, TRUSTED
 from tests.programs import PROJECT, program
 from tests.sites import readme
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S
 from weave.lab import kernel, probes
-from weave.lab.names import SWITCH
+from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address
 
-pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "redis-server", "curl"), pytest.mark.timeout(600)]
+pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "redis-server", *acme.PROGRAMS), pytest.mark.timeout(600)]
 TUTORIAL = (PROJECT / "docs" / "tutorial.md").read_text(encoding="utf-8")
 HOSTS = ("h1", "h2", "h3")
 BLOCK = re.compile(r"```sh\n# [io]n ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
@@ -34,7 +38,8 @@ VARYING = re.compile(
     r"""\d+(\.\d+){3}(:\d+)?               # an IP, and the port of a tunnel
       | \b[0-9a-f]{12}\b                   # a container's ID
       | (sleeve|vxlan)\ \S+\ ms\ \S+       # the path, RTT and loss of a link
-      | (?<=visit\ )\d+
+      | (?<=visit\ )\d+ | (?<=visitor\ )\d+
+      | ^\d+(?=\ v)                        # the count of `uniq -c`
       | (?<=,\ weave\ )\S+                 # the version
       | (?<=Exited\ \(0\)\ ).*\ ago""",
     re.VERBOSE,
@@ -43,6 +48,8 @@ OPERATOR, CHECKOUT = "your machine", "the checkout"
 PURGE = " && apt-get purge weave"
 SSH = 'until [ "$1" = -- ]; do shift; done; exec "$HOME/../$2/login" "$3"'
 DOCKER = 'if [ "$1" = compose ]; then shift; exec "$COMPOSE" "$@"; fi; exec "$DOCKER" "$@"'
+WITHOUT_NETWORK = ("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
+NGINX = '"httpd", "-f", "-h", "/usr/share/nginx/html"'
 
 
 class Step(NamedTuple):
@@ -97,6 +104,7 @@ def shell_variables(hosts: DockerHosts, host: str) -> dict[str, str]:
         "HOME": str(home),
         "XDG_STATE_HOME": str(home),
         "DOCKER_HOST": f"unix://{home}/docker.sock",
+        "CURL_CA_BUNDLE": str(operator_home(hosts) / "root.pem"),
     }
 
 
@@ -109,20 +117,48 @@ def add_login(hosts: DockerHosts, host: str) -> None:
     write_script(daemon.place / "login", f'exec {shlex.join([*daemon.inside(), "env", *variables])} sh -c "$1"')
 
 
+def prepare_command(hosts: DockerHosts, host: str, script: str) -> tuple[list[str], dict[str, str]]:
+    """Return the command and the environment of a shell. Its /etc/hosts has the site's name."""
+    script = f"mount --bind {operator_home(hosts)}/hosts /etc/hosts\ncd\n{wait_for_recreations(script)}"
+    argv = ["unshare", "--mount", "bash", "-c", script]
+    command, environment = hosts.net.lab.command(SWITCH if host == OPERATOR else host, argv)
+    environment |= shell_variables(hosts, host)
+    environment |= {"DOCKER": program("docker"), "COMPOSE": hosts.docker["h1"].compose_program()}
+    return command, environment | {"NO_COLOR": "1", "COLUMNS": "200", "COMPOSE_PROGRESS": "plain", "no_proxy": "*"}
+
+
+@contextmanager
+def running_pebble(hosts: DockerHosts) -> Iterator[Path]:
+    """Run Pebble on the operator's machine, whose curl trusts it; return the certificate of its API."""
+    succeed(hosts, OPERATOR, acme.prepare_directory(operator_home(hosts) / "pebble"))
+    command, environment = prepare_command(hosts, OPERATOR, f"cd pebble && {acme.SERVE}")
+    with subprocess.Popen(command, env=environment, start_new_session=True) as server:
+        try:
+            fetch = f"cd pebble && {acme.FETCH_ROOT} -o ../root.pem"
+            probes.wait_for(lambda: not run_in_terminal(hosts, OPERATOR, fetch)[0], bool, "Pebble is down", SETTLE_S)
+            yield operator_home(hosts) / "pebble/api.pem"
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+
+
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[DockerHosts]:
     with docker_hosts("tutorial", DOCKER_VERSION, hosts=HOSTS[:2]) as made:
-        readme.add_images(traefik=made.docker["h1"], web=made.docker["h1"], db=made.docker["h2"])
-        write_script(operator_home(made) / "bin/ssh", SSH)
-        write_script(operator_home(made) / "bin/docker", DOCKER)
+        home, lab = operator_home(made), made.net.lab.name
+        write_script(home / "bin/ssh", SSH)
+        write_script(home / "bin/docker", DOCKER)
+        (home / "hosts").write_text(f"127.0.0.1 localhost\n{underlay_address(1)} notes.example.com\n")
+        kernel.add_address(namespace(lab, SWITCH), kernel.BRIDGE, f"{INTERNET_IP}/{UNDERLAY.prefixlen}")
         for host in made.docker:
             add_login(made, host)
-        yield made
-
-
-def save_compose_file(directory: Path, text: str) -> None:
-    directory.mkdir(exist_ok=True)
-    (directory / "compose.yaml").write_text(rename_hosts(text))
+        builder = Dockerd(lab, SWITCH, home, daemon_options=WITHOUT_NETWORK, version=DOCKER_VERSION)
+        with closing(builder), running_pebble(made) as certificate:
+            builder.start()
+            builder.add_image()
+            readme.add_images(
+                traefik=made.docker["h1"], web=builder, db=made.docker["h2"], acme_certificate=certificate, nginx=NGINX
+            )
+            yield made
 
 
 def add_third_host(hosts: DockerHosts) -> None:
@@ -137,11 +173,7 @@ def add_third_host(hosts: DockerHosts) -> None:
 
 
 def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, str]:
-    argv = ["bash", "-c", f"cd\n{wait_for_recreations(script)}"]
-    command, environment = hosts.net.lab.command(SWITCH if host == OPERATOR else host, argv)
-    environment |= shell_variables(hosts, host)
-    environment |= {"DOCKER": program("docker"), "COMPOSE": hosts.docker["h1"].compose_program()}
-    environment |= {"NO_COLOR": "1", "COLUMNS": "200", "COMPOSE_PROGRESS": "plain", "no_proxy": "*"}
+    command, environment = prepare_command(hosts, host, script)
     reader, writer = pty.openpty()
     output = b""
     with subprocess.Popen(command, env=environment, stdin=writer, stdout=writer, stderr=writer) as shell:
@@ -182,6 +214,8 @@ def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
     if host == CHECKOUT:
         if "h3" in script:
             add_third_host(hosts)
+        elif "examples/" in script:
+            succeed(hosts, OPERATOR, f"cd {PROJECT}\n{script}")
     elif script == "poweroff\n":
         for other in set(HOSTS) - {host}:
             hosts.net.lab.cut(host, other)
@@ -191,10 +225,11 @@ def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
     elif PURGE in script:
         succeed(hosts, host, script.replace(PURGE, ""))
         succeed(hosts, host, "! ip link show weave")
-    elif step.expected and host == OPERATOR:  # a deployment must work at once
+    elif step.expected and ("weave compose" in script or "docker logs" in script):  # these must work at once
         status, output = run_in_terminal(hosts, host, f"set -e\n{script}")
         assert status == 0
         assert has_lines(output, step.expected)
+        assert not re.search(r"\d lost", output)
     elif step.expected:
         wait_for_lines(hosts, host, script, step.expected)
     else:
@@ -210,13 +245,14 @@ def test_the_tutorial_installs_with_the_commands_of_the_readme() -> None:
 def test_the_readme_works(hosts: DockerHosts) -> None:
     steps = read_steps(readme.TEXT)
     assert sum(bool(step.expected) for step in steps) >= 3
-    save_compose_file(operator_home(hosts), readme.COMPOSE_FILE)
+    (operator_home(hosts) / "shop").mkdir()
+    (operator_home(hosts) / "shop/compose.yaml").write_text(rename_hosts(readme.COMPOSE_FILE))
     try:
         for step in steps:
-            run_step(hosts, step.hosts[0], step)
+            directory = "cd shop\n" if step.hosts == (OPERATOR,) else ""
+            run_step(hosts, step.hosts[0], step._replace(script=directory + step.script))
     finally:
-        for host in hosts.docker:
-            succeed(hosts, host, "docker compose --project-name shop down --timeout 0")
+        succeed(hosts, OPERATOR, "cd shop && weave compose down")
 
 
 def test_the_tutorial_works(hosts: DockerHosts) -> None:
@@ -224,7 +260,6 @@ def test_the_tutorial_works(hosts: DockerHosts) -> None:
     steps = read_steps(TUTORIAL.partition("\n## 2. ")[2])
     assert sum(bool(step.expected) for step in steps) >= 6
     assert PURGE in steps[-1].script
-    save_compose_file(operator_home(hosts) / "edge", readme.TRAEFIK_FILE)
     for step in steps:
         for host in step.hosts:
             run_step(hosts, host, step)
