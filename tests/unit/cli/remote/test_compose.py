@@ -347,6 +347,13 @@ def test_a_dependency_that_cannot_become_healthy_stops_the_later_hosts(world: Wo
     assert world.take_events() == ["home: up db"]
 
 
+def test_the_restart_loop_of_another_project_delays_nothing(world: World) -> None:
+    looping = {"State": "BROKEN", "Starting": True, "Container": {"ID": "other"}}
+    world.update("home", findings=[looping])
+    up(world)
+    assert [event for event in world.take_events() if "weave check" in event] == ["home: weave check --wait 1s --json"]
+
+
 def test_only_the_findings_of_this_project_fail_it(world: World) -> None:
     finding = {"State": "broken", "Code": "site-down", "Subject": "site", "Host": "vps", "Text": "502", "Seen": ""}
     world.update("home", findings=[finding, {**finding, "Container": {"ID": "other"}, "Affected": ["other"]}])

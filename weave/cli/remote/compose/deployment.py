@@ -46,6 +46,8 @@ from weave.errors import EnvironmentFailure, LocalError
 LOCK_TIMEOUT_S = 900.0
 """How long a deployment waits for another one."""
 LOCK_POLL_S = 2.0
+CHECK_TIMEOUT_S = 120.0
+"""How long the final check waits for starting containers."""
 LIST_PROXIES = ("list the proxies", "weave sites --json")
 
 States = Mapping[str, HostState]
@@ -248,6 +250,14 @@ class Deployment:
     def _ids(self, containers: Iterable[Container]) -> set[str]:
         return {container.id for container in containers if container.service not in self._project.unlisted}
 
+    def _await_check(self, host: ProjectHost, containers: Iterable[Container]) -> CheckReport:
+        """Repeat the check while its result may improve. The restart loop of another project delays nothing."""
+        deadline, ids = time.monotonic() + CHECK_TIMEOUT_S, self._ids(containers)
+        while True:
+            report = host.check()
+            if not health.may_pass_later(report, ids) or time.monotonic() >= deadline:
+                return report
+
     def _report_check(self, host: ProjectHost, report: CheckReport, containers: Iterable[Container]) -> bool:
         findings = health.select_findings(report, self._ids(containers))
         host.ssh.say("\n".join(map(format_finding, findings)))
@@ -365,7 +375,7 @@ class Deployment:
             transfer.prune(self._hosts[name], pruning.list_unneeded(state, releases))
         checker = next((self._hosts[name] for name in records if plan.releases[name].active), None)
         containers = [container for state in after.values() for container in state.containers]
-        if checker is not None and not self._report_check(checker, checker.check(), containers):
+        if checker is not None and not self._report_check(checker, self._await_check(checker, containers), containers):
             raise EnvironmentFailure(
                 f"{self._project.name} is deployed, but does not work: {checker.ssh.name}: `weave check` fails with "
                 "the findings above"

@@ -61,6 +61,12 @@ def fails_deployment(finding: FindingReport) -> bool:
     return finding["State"] == BROKEN or bool(finding.get("Starting"))
 
 
+def may_pass_later(report: CheckReport, container_ids: Set[str]) -> bool:
+    """Return whether a project fails the check while something starts, which may be another project's proxy."""
+    is_failing = any(map(fails_deployment, select_findings(report, container_ids)))
+    return is_failing and any(finding.get("Starting") for finding in report["Findings"])
+
+
 def select_findings(report: CheckReport, container_ids: Set[str]) -> list[FindingReport]:
     """Return the findings about a project's containers, or about their labels, sites, services or ports."""
     return [

@@ -273,7 +273,7 @@ if [ -n "$1" ]; then ln -sfn "releases/$1/compose.json" compose.json; else rm -f
 [ $# -gt 1 ] || exit 0
 for entry in releases/* files/*; do case " $2 " in *" $entry "*) ;; *) rm -rf -- "$entry" ;; esac; done
 """
-_CHECK = "weave check --wait 120s --json"
+_CHECK = "weave check --wait 1s --json"
 
 
 class ProjectHost:
@@ -415,7 +415,7 @@ class ProjectHost:
         self.ssh.require_success(step, self._run_step(step, _WRITE_RECORD, *arguments, stdin=text.encode()))
 
     def check(self) -> CheckReport:
-        """Run `weave check` until nothing is starting."""
+        """Run `weave check` once, after gossip has spread the new containers."""
         step = "run weave check"
         result = self.ssh.attempt(step, _CHECK)
         if not result.stdout:  # with a report, the status may be due to another project
