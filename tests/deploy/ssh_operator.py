@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.lab.dockerd import SUITES, Dockerd, DockerHosts, docker_hosts
+from tests.lab.dockerd import SUITES, DockerHosts, docker_hosts
 from tests.programs import UNPACKED, package_file, program
 from weave.lab import probes
 from weave.lab.names import underlay_address
@@ -141,8 +141,3 @@ def operated_hosts(name: str, version: str, stores: Mapping[str, str]) -> Iterat
         for host in operator.targets:
             stack.enter_context(operator.serving(host))
         yield operator
-
-
-def list_images(docker: Dockerd, repository: str) -> list[str]:
-    """Return the tags of a repository."""
-    return sorted(docker.run("image", "ls", "--format={{.Tag}}", repository).replace("<none>", "").split())

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.deploy.image_registry import PORT, ImageRegistry, image_registry
-from tests.deploy.ssh_operator import CLASSIC, CONTAINERD, PROGRAMS, STORES, SshOperator, list_images, operated_hosts
+from tests.deploy.ssh_operator import CLASSIC, CONTAINERD, PROGRAMS, STORES, SshOperator, operated_hosts
 from tests.lab.dockerd import IMAGE, SUITES
 from tests.lab.world import LAB
 from weave.lab.names import namespace
@@ -23,6 +23,8 @@ DOCKERFILE = f"FROM {IMAGE}\nCOPY large /large\nCOPY version /version\n"
 UP = "up --detach --pull always"
 COMBINATIONS = [(version, store) for version in SUITES for store in STORES]
 """Docker's version, and the operator's image store."""
+SEEN_TAGS: set[str] = set()
+"""The tags that h1 has ever listed. The containerd store of Docker 26 does not list an image with a reused layer."""
 
 
 @pytest.fixture(scope="module", params=COMBINATIONS, ids="-".join)
@@ -45,6 +47,7 @@ def compose(lab: SshOperator, arguments: str, status: int = 0) -> str:
     done = lab.run(f"weave compose {arguments}")
     print(f"$ weave compose {arguments}\n{done.stdout}")
     assert done.returncode == status
+    SEEN_TAGS.update(lab.hosts.docker["h1"].run("image", "ls", "--format={{.Repository}}:{{.Tag}}").split())
     return done.stdout
 
 
@@ -62,8 +65,14 @@ def read_versions(lab: SshOperator) -> list[str]:
     return on_hosts(lab, "exec", "shop-web-1", "cat", "/version")
 
 
+def list_tags(lab: SshOperator, repository: str) -> list[list[str]]:
+    tags = sorted(tag for tag in SEEN_TAGS if tag.startswith(f"{repository}:") and "<none>" not in tag)
+    daemons = [lab.hosts.docker[host] for host in lab.targets]
+    return [[tag for tag in tags if docker.call("image", "inspect", tag).returncode == 0] for docker in daemons]
+
+
 def count_tags(lab: SshOperator, repository: str) -> list[int]:
-    return [len(list_images(lab.hosts.docker[host], repository)) for host in lab.targets]
+    return list(map(len, list_tags(lab, repository)))
 
 
 def test_a_build_sends_only_missing_layers_and_leaves_nothing(lab: SshOperator) -> None:
@@ -78,7 +87,7 @@ def test_a_build_sends_only_missing_layers_and_leaves_nothing(lab: SshOperator) 
 
     assert (deploy(lab, "3"), read_versions(lab), count_tags(lab, "shop-web")) == (["1", "1"], ["3", "3"], [2, 2])
     compose(lab, "down")
-    assert on_hosts(lab, "image", "ls", "-aq") == before
+    assert (on_hosts(lab, "image", "ls", "-aq"), count_tags(lab, "shop-web")) == (before, [0, 0])
 
 
 def test_a_release_pins_a_pulled_tag(lab: SshOperator, registry: ImageRegistry) -> None:
@@ -103,7 +112,7 @@ def test_a_release_pins_a_pulled_tag(lab: SshOperator, registry: ImageRegistry) 
     compose(lab, "up")
     assert (read_versions(lab), count_tags(lab, repository)) == (["3", "3"], [3, 3])
     compose(lab, "down")
-    assert [list_images(lab.hosts.docker[host], repository) for host in lab.targets] == [["latest"], ["latest"]]
+    assert list_tags(lab, repository) == [[f"{repository}:latest"]] * 2
 
 
 def test_an_adopted_image_is_pinned_and_never_removed(lab: SshOperator, registry: ImageRegistry) -> None:
