@@ -92,7 +92,7 @@ def test_each_host_gets_only_its_own_services_and_secrets(world: World) -> None:
     assert "home: deploy to /srv/weave/shop\nhome: create db" in up(world, "--dry-run")
     assert (world.take_events(), read_tree(world.directory / "home/srv")) == ([], {})
     up(world)
-    assert world.take_events() == ["home: up db", "vps: up web", "home: weave check --wait 120s --json"]
+    assert world.take_events() == ["home: up db", "vps: up web", "home: weave check --wait 1s --json"]
     home, vps = (read_tree(world.directory / host / "srv") for host in ("home", "vps"))
     assert {"hush-$1", "hush-2"} <= set(home.values())
     assert ("hush" in str(vps), "stale" in str(home), "first" in vps.values()) == (False, False, True)
