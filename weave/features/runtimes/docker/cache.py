@@ -99,14 +99,25 @@ class ContainerCache:
         self._store_list(sent_at, entries)
         return [*self.containers.values()]
 
-    async def inspect(self, container_id: str) -> Inspection:
+    async def refresh_container(self, id_or_name: str) -> DockerContainer | None:
+        """Read one container now, ahead of its events; return None if it does not exist."""
+        try:
+            inspection = await self.inspect(id_or_name)
+        except NoSuchObject:
+            return None
+        self._invalidate()
+        await self.read()
+        return self.containers.get(inspection.container_id)
+
+    async def inspect(self, id_or_name: str) -> Inspection:
         """Inspect a container now, which waits for the end of its start or stop; raise `EnvironmentFailure`."""
         async with self._limiter:
             sent_at = next(self._sequence)
             engine = self._daemon.engine
-            description = await engine.inspect("containers", container_id, "json", deadline_s=START_DEADLINE_S)
-        with translate_parse_errors(f"container {container_id[:12]}"):
+            description = await engine.inspect("containers", id_or_name, "json", deadline_s=START_DEADLINE_S)
+        with translate_parse_errors(f"container {id_or_name[:12]}"):
             inspection = parse_inspection(description)
+        container_id = inspection.container_id
         if sent_at > self._inspections.get(container_id, (0,))[0]:
             self._has_unreported_change |= inspection != self._find_inspection(container_id)
             self._inspections[container_id] = sent_at, inspection

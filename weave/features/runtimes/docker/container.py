@@ -20,6 +20,8 @@ from weave.model.runtime_containers import Health, PublishedPort
 
 _HEALTH_BY_SUFFIX = {"(health: starting)": Health.STARTING, "(unhealthy)": Health.UNHEALTHY}
 """Before Docker 29, the list has a container's health only as the end of its status text."""
+DEFAULT_STOP_TIMEOUT_S = 10
+"""Docker's default for `stop_grace_period`."""
 _FIRST_PORT = re.compile(r"[0-9]{1,5}")
 """Matches the start of an exposed port, which Docker stores as written: `80`, `80/tcp` or `80-90/tcp`."""
 
@@ -39,13 +41,20 @@ class ListedEndpoint:
 class Inspection:
     """The result of `docker inspect`."""
 
+    container_id: str = ""
     name: str = ""
+    state: str = ""
+    """The state at the time of the inspection, for a caller that cannot wait for the next list."""
+    health_status: str = ""
+    """`starting`, `healthy` or `unhealthy`; empty without a health check."""
     pid: int = 0
     """0 if the container has no process."""
     exit_code: int = 0
     start_error: str = ""
     restart_count: int = 0
     has_restart_policy: bool = False
+    stop_timeout_s: int = DEFAULT_STOP_TIMEOUT_S
+    """A negative timeout is unlimited."""
     own_names: tuple[str, ...] = ()
     """The name, the short id and the hostname."""
     aliases_by_endpoint: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -102,6 +111,11 @@ class DockerContainer:
     def endpoint_ids(self) -> frozenset[str]:
         """Return the ids of the container's endpoints."""
         return frozenset(endpoint.endpoint_id for endpoint in self.endpoints)
+
+    @property
+    def addresses(self) -> tuple[IPAddress, ...]:
+        """Return the IPs that Docker has assigned to the container, in all its networks."""
+        return tuple(address for endpoint in self.endpoints for address in endpoint.addresses)
 
     @property
     def netns_owner(self) -> str:
@@ -184,12 +198,16 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
             aliases_by_endpoint[endpoint] = tuple(aliases)
     exposed = (int(number[0]) for port in config.get("ExposedPorts") or () if (number := _FIRST_PORT.match(port)))
     return Inspection(
+        container_id=str(description["Id"]),
         name=name,
+        state=str(state.get("Status") or ""),
+        health_status=str((state.get("Health") or {}).get("Status") or ""),
         pid=int(state.get("Pid") or 0),
         exit_code=int(state.get("ExitCode") or 0),
         start_error=str(state.get("Error") or ""),
         restart_count=int(description.get("RestartCount") or 0),
         has_restart_policy=((host_config.get("RestartPolicy") or {}).get("Name") or "no") != "no",
+        stop_timeout_s=DEFAULT_STOP_TIMEOUT_S if config.get("StopTimeout") is None else int(config["StopTimeout"]),
         own_names=(name, short_id(str(description["Id"])), hostname),
         aliases_by_endpoint=aliases_by_endpoint,
         names_by_network=names_by_network,

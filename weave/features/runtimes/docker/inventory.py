@@ -86,7 +86,7 @@ class DockerInventory:
             health=Health.UNHEALTHY if is_restarting else container.health,
             is_restarting=is_restarting,
             polls_provider=PROVIDER_URL in container.command,
-            addresses=tuple(address for endpoint in container.endpoints for address in endpoint.addresses),
+            addresses=container.addresses,
             netns_owner=container.netns_owner,
         )
 

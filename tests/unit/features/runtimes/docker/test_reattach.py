@@ -43,12 +43,12 @@ class FakeHost:
     async def call(self, *_segments: str, **_options: object) -> object:
         return [{"Id": container, "Names": ["/web"]} for container in self.container_ids if self.pid is not None]
 
-    async def inspect(self, kind_or_container: str, *_arguments: object, **_options: object) -> object:
+    async def inspect(self, kind_or_container: str, *arguments: object, **_options: object) -> object:
         if kind_or_container != "containers":  # the datapath inspects an interface
             return next((row for row in self.attached if row.container == kind_or_container), None)
         if self.pid is None:
             raise NoSuchObject("no such container")
-        return {"Id": CONTAINER, "Name": "/web", "State": {"Pid": self.pid}}
+        return {"Id": arguments[0], "Name": "/web", "State": {"Pid": self.pid}}
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         addresses = [

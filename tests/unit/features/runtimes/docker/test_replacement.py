@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from weave.api.replacements import Phase
+from weave.features.runtimes.docker.container import Inspection, parse_container
 from weave.features.runtimes.docker.replacement import state
-from weave.features.runtimes.docker.replacement.state import REPLACEMENT, Connection, Replacement, Snapshot, Traffic
+from weave.features.runtimes.docker.replacement.state import REPLACEMENT, Connection, Replacement, Traffic
 from weave.model.addresses import ip_address
 
 
@@ -15,6 +16,8 @@ from weave.model.addresses import ip_address
     [
         ({"weave.site": "a.example.com 8080"}, {8080}),
         ({"weave.site": "a.example.com"}, set()),
+        ({"weave.site": "a.example.com 99999"}, set()),
+        ({"traefik.enable": "true", "traefik.http.services.a.loadbalancer.server.port": "0"}, set()),
         ({"weave.service": "shop 80:8080 53/udp 443"}, {8080, 443}),
         ({"weave.service": "Not a name!"}, set()),
         ({"traefik.enable": "true", "traefik.http.services.a.loadBalancer.server.port": "81"}, {81}),
@@ -43,8 +46,11 @@ def test_labels_name_the_tcp_ports(labels: dict[str, str], ports: set[int]) -> N
     ],
 )
 def test_ready_means_healthy_or_else_listening(facts, old_ports, listening, uptime_s, reason) -> None:
-    replacement = Replacement(old="old", new="new", phase=Phase.STARTING, ports=old_ports, unused_ports={9999})
-    assert state.explain_unready(replacement, Snapshot(container_id="new", **facts), listening, uptime_s) == reason
+    labels = {"weave.service": " ".join(map(str, ("web", *facts.get("labelled_ports", ()))))}
+    new = Inspection(health_status=facts.get("health", ""), exposed_ports=frozenset(facts.get("exposed_ports", ())))
+    required = state.choose_required_ports(parse_container({"Id": "new", "Labels": labels}, new), old_ports, {9999})
+    replacement = Replacement(old="old", new="new", phase=Phase.STARTING, ports=old_ports, required_ports=required)
+    assert state.explain_unready(replacement, new, listening, uptime_s) == reason
 
 
 def test_only_a_check_that_the_old_container_passes_keeps_the_new_one_waiting() -> None:

@@ -14,8 +14,14 @@ from weave.api.replacements import Phase, ReplacementReport
 from weave.api.text.ids import short_id
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import LocalError
+from weave.features.runtimes.docker.container import DockerContainer
 from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
-from weave.features.runtimes.docker.replacement.state import REPLACEMENT, Replacement, Snapshot
+from weave.features.runtimes.docker.replacement.state import (
+    REPLACEMENT,
+    Replacement,
+    choose_required_ports,
+    list_labelled_ports,
+)
 from weave.features.runtimes.docker.replacement.switch import Environment, Switch
 
 MAX_REPLACEMENTS = 256
@@ -46,20 +52,22 @@ class ReplacementController:
         if (known := self._find_repeated(old_id, new_id)) is not None:
             return known
         old, new = await self._require_container(old_id), await self._require_container(new_id)
-        if old.container_id == new.container_id:
+        old_id, new_id = (container.container_id if container else "" for container in (old, new))
+        if old_id == new_id:
             raise LocalError("name an old container, a new container, or two different containers")
         ports, unused_ports = await self._read_ports(old, drained_id)
         replacement = Replacement(
-            old=old.container_id,
-            new=new.container_id,
-            phase=Phase.STARTING if new_id else Phase.DRAINING,
+            old=old_id,
+            new=new_id,
+            phase=Phase.STARTING if new else Phase.DRAINING,
             monitor_s=monitor_s,
             ports=ports,
             unused_ports=unused_ports,
-            name=old.name,
-            addresses=old.addresses,
+            required_ports=choose_required_ports(new, ports, unused_ports) if new else frozenset(),
+            name=old.name if old else "",
+            addresses=old.addresses if old else (),
         )
-        if (known := self._find_repeated(replacement.old, replacement.new)) is not None:
+        if (known := self._find_repeated(old_id, new_id)) is not None:
             return known
         self._refuse_overlap(replacement)
         assert self._nursery is not None, "the API is served after all components have started"
@@ -67,13 +75,15 @@ class ReplacementController:
         self._nursery.start_soon(self._run_replacement, replacement)
         return replacement
 
-    async def _read_ports(self, old: Snapshot, drained_id: str) -> tuple[frozenset[int], frozenset[int]]:
+    async def _read_ports(self, old: DockerContainer | None, drained_id: str) -> tuple[frozenset[int], frozenset[int]]:
         """Return the ports on which the predecessor listens, and the other ports that its labels name."""
         if (drain := self._replacements.get(drained_id)) is not None:
             return drain.ports, drain.unused_ports
+        if old is None:
+            return frozenset(), frozenset()
         sockets = ContainerSockets(partial(self._environment.find_netns, old.container_id))
         ports = await sockets.list_listening_ports()
-        return ports, old.labelled_ports - ports if ports else frozenset()
+        return ports, frozenset(list_labelled_ports(old.labels)) - ports if ports else frozenset()
 
     def _find_repeated(self, old: str, new: str) -> Replacement | None:
         """Return the replacement that an equal request has begun. A container can be drained more than once."""
@@ -81,11 +91,14 @@ class ReplacementController:
         is_equal = known is not None and (known.old, known.new) == (old, new)
         return known if known is not None and is_equal and (new or known.phase is not Phase.ENDED) else None
 
-    async def _require_container(self, container: str) -> Snapshot:
-        snapshot = await self._environment.inspect(container) if container else Snapshot(container_id="")
-        if container and not snapshot.name:
-            raise NotFound(f"Docker has no container {container[:80]!r}")
-        return snapshot
+    async def _require_container(self, id_or_name: str) -> DockerContainer | None:
+        """Return the container that a request names; None if the argument is empty."""
+        if not id_or_name:
+            return None
+        container = await self._environment.cache.refresh_container(id_or_name)
+        if container is None:
+            raise NotFound(f"Docker has no container {id_or_name[:80]!r}")
+        return container
 
     def _refuse_overlap(self, replacement: Replacement) -> None:
         running = [other for other in self._replacements.values() if other.phase is not Phase.ENDED]

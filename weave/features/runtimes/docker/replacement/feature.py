@@ -3,6 +3,7 @@
 from weave.api.report import FeatureRows
 from weave.controllers.component import Component
 from weave.controllers.router_core import RouterCore
+from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.engine import DockerApiClient
 from weave.features.runtimes.docker.replacement import routes
 from weave.features.runtimes.docker.replacement.controller import ReplacementController
@@ -12,10 +13,13 @@ from weave.features.traffic.services.controller import ServiceController
 from weave.model.runtime_containers import Unready
 
 
-def build_replacements(core: RouterCore, engine: DockerApiClient, services: ServiceController) -> Component:
+def build_replacements(
+    core: RouterCore, engine: DockerApiClient, cache: ContainerCache, services: ServiceController
+) -> Component:
     """Build the component."""
     environment = Environment(
         engine=engine,
+        cache=cache,
         handover=Handover(core.containers, core.networks),
         report_rows=core.component_registry.report_rows,
         expedite_health_checks=services.backends.expedite_health_checks,

@@ -15,7 +15,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.previous_addresses import ReservationKind
-from weave.features.runtimes.docker.replacement.state import Replacement, Snapshot
+from weave.features.runtimes.docker.replacement.state import Replacement
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 
@@ -39,10 +39,10 @@ class Handover:
         for attachment in self.list_attachments(replacement.new):
             await self._extend(attachment, attachment.addresses, fqdns)
 
-    async def move_ips(self, replacement: Replacement, new: Snapshot) -> None:
-        """Add the IPs of the stopped container to the new container."""
+    async def move_ips(self, replacement: Replacement, primary_ips: Collection[IPAddress]) -> None:
+        """Add the IPs of the stopped container to the new container, to which Docker has assigned `primary_ips`."""
         store, name = self.networks.previous_addresses, replacement.name
-        attachments = self.list_attachments(new.container_id)
+        attachments = self.list_attachments(replacement.new)
         subnets = {address.network for attachment in attachments for address in attachment.addresses}
 
         def select(addresses: Collection[IPAddress]) -> list[IPAddress]:
@@ -50,7 +50,7 @@ class Handover:
 
         permanent = select(store.find_ips(ReservationKind.PERMANENT, name))
         # The reservations come first, or services and sites would take the added IPs for backends.
-        await store.reserve_ips(ReservationKind.TEMPORARY, name, select(new.addresses))
+        await store.reserve_ips(ReservationKind.TEMPORARY, name, select(primary_ips))
         await store.reserve_ips(ReservationKind.INHERITED, name, permanent)
         for attachment in attachments:
             for subnet in sorted({address.network for address in attachment.addresses}, key=str):

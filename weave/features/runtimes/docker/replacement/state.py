@@ -12,19 +12,19 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from weave.api.replacements import Phase, ReplacementReport
 from weave.api.report import FeatureRows
 from weave.api.services import LABEL, parse_service_label
 from weave.api.sites import SITE_LABEL, is_traefik_enabled
+from weave.defaults import MAX_PORT
 from weave.errors import LocalError
-from weave.features.runtimes.docker.container import parse_inspection
+from weave.features.runtimes.docker.container import DockerContainer, Inspection
 from weave.model.addresses import IPAddress, ip_address
 from weave.schema import COUNT, IP, PORT, TEXT, Key, Record, list_of, set_of, text
 
-DEFAULT_GRACE_S = 10
-"""Docker's default for `stop_grace_period`."""
+REMOVED = Inspection(state="removed")
 MAX_GRACE_S = 600
 WORKER_READY_S = 5
 """How long a container without a health check and without a port must run. Compose's `monitor` has this default."""
@@ -45,6 +45,8 @@ class Replacement:
     """The TCP ports on which the old container listens."""
     unused_ports: frozenset[int] = frozenset()
     """The ports that the old container's labels name in vain, such as the dummy port of Traefik's dashboard."""
+    required_ports: frozenset[int] = frozenset()
+    """The TCP ports on which a new container without a health check must listen."""
     name: str = ""
     """The old container's name."""
     addresses: tuple[IPAddress, ...] = ()
@@ -76,63 +78,27 @@ REPLACEMENT = Record(
     monitor_s=Key("monitor", COUNT),
     ports=Key("ports", set_of(PORT)),
     unused_ports=Key("unused_ports", set_of(PORT)),
+    required_ports=Key("required_ports", set_of(PORT)),
     name=Key("name", TEXT),
     addresses=Key("addresses", list_of(IP)),
     error=Key("error", text(1024, truncates=True)),
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
-    """A container at this moment. A replacement cannot wait for the debounce of the cache."""
-
-    container_id: str
-    name: str = ""
-    status: str = "removed"
-    pid: int = 0
-    exit_code: int = 0
-    restarts: int = 0
-    health: str = ""
-    """Empty without a health check."""
-    grace_s: int = DEFAULT_GRACE_S
-    addresses: tuple[IPAddress, ...] = ()
-    exposed_ports: frozenset[int] = frozenset()
-    labelled_ports: frozenset[int] = frozenset()
-    """The TCP ports to which the container's sites and its service forward."""
-
-    @property
-    def failure(self) -> str:
-        """Return why a new container cannot take over; empty if it works, or has not started yet."""
-        if self.restarts or self.status == "restarting":
-            return "has crashed, and was restarted"
-        if self.status == "exited":
-            return f"has exited with status {self.exit_code}"
-        if self.status not in ("created", "running"):
-            return f"is {self.status}"
-        return "is unhealthy" if self.health == "unhealthy" else ""
+def explain_failure(new: Inspection) -> str:
+    """Return why a new container cannot take over; empty if it works, or has not started yet."""
+    if new.restart_count or new.state == "restarting":
+        return "has crashed, and was restarted"
+    if new.state == "exited":
+        return f"has exited with status {new.exit_code}"
+    if new.state not in ("created", "running"):
+        return f"is {new.state}"
+    return "is unhealthy" if new.health_status == "unhealthy" else ""
 
 
-def parse_snapshot(description: Mapping[str, Any]) -> Snapshot:
-    """Parse Docker's description of a container."""
-    state, config = description["State"], description["Config"]
-    grace_s = DEFAULT_GRACE_S if config.get("StopTimeout") is None else int(config["StopTimeout"])
-    networks = (description["NetworkSettings"].get("Networks") or {}).values()
-    inspection = parse_inspection(description)
-    return Snapshot(
-        container_id=description["Id"],
-        name=inspection.name,
-        status=state["Status"],
-        pid=inspection.pid,
-        exit_code=inspection.exit_code,
-        restarts=inspection.restart_count,
-        health=(state.get("Health") or {}).get("Status", ""),
-        grace_s=grace_s if 0 <= grace_s <= MAX_GRACE_S else MAX_GRACE_S,  # a negative timeout is unlimited
-        addresses=tuple(
-            ip_address(row[key]) for row in networks for key in ("IPAddress", "GlobalIPv6Address") if row.get(key)
-        ),
-        exposed_ports=inspection.exposed_ports,
-        labelled_ports=frozenset(list_labelled_ports(config.get("Labels") or {})),
-    )
+def grace_period_s(container: Inspection) -> int:
+    """Return a container's `stop_grace_period`, at most `MAX_GRACE_S`."""
+    return container.stop_timeout_s if 0 <= container.stop_timeout_s <= MAX_GRACE_S else MAX_GRACE_S
 
 
 def list_labelled_ports(labels: Mapping[str, str]) -> Iterator[int]:
@@ -140,19 +106,24 @@ def list_labelled_ports(labels: Mapping[str, str]) -> Iterator[int]:
     texts = labels.get(SITE_LABEL, "").split()[1:]
     if is_traefik_enabled(labels):
         texts += [value for key, value in labels.items() if _TRAEFIK_PORT.fullmatch(key)]
-    yield from map(int, filter(_PORT.fullmatch, texts))
+    yield from (port for port in map(int, filter(_PORT.fullmatch, texts)) if 0 < port <= MAX_PORT)
     with suppress(LocalError):
         ports = parse_service_label(labels[LABEL]).ports if LABEL in labels else ()
         yield from (port.target_port for port in ports if port.protocol == "tcp" and not port.is_range)
 
 
-def explain_unready(replacement: Replacement, new: Snapshot, listening: Set[int], uptime_s: float) -> str:
+def choose_required_ports(new: DockerContainer, old_ports: Set[int], unused_ports: Set[int]) -> frozenset[int]:
+    """Return the ports that a new container's labels name, or else its exposed ports that its predecessor has used."""
+    labelled = frozenset(list_labelled_ports(new.labels)) - unused_ports
+    return labelled or new.inspection.exposed_ports & old_ports
+
+
+def explain_unready(replacement: Replacement, new: Inspection, listening: Set[int], uptime_s: float) -> str:
     """Return why a running container is not ready; empty if it is ready."""
-    if new.health:
-        return "" if new.health == "healthy" else "is not healthy"
-    required = new.labelled_ports - replacement.unused_ports or new.exposed_ports & replacement.ports
-    if required:
-        missing = required - listening
+    if new.health_status:
+        return "" if new.health_status == "healthy" else "is not healthy"
+    if replacement.required_ports:
+        missing = replacement.required_ports - listening
         return f"does not listen on port {min(missing)}" if missing else ""
     if replacement.ports:
         return "" if listening else "listens on no port"

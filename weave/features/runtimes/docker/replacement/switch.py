@@ -16,17 +16,14 @@ import trio
 from weave.api.replacements import Phase
 from weave.api.report import FeatureRows
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.runtimes.docker.engine import (
-    START_DEADLINE_S,
-    DockerApiClient,
-    NoSuchObject,
-    translate_parse_errors,
-)
+from weave.features.runtimes.docker.cache import ContainerCache
+from weave.features.runtimes.docker.container import Inspection
+from weave.features.runtimes.docker.engine import START_DEADLINE_S, DockerApiClient, NoSuchObject
 from weave.features.runtimes.docker.replacement import state
 from weave.features.runtimes.docker.replacement.handover import Handover
 from weave.features.runtimes.docker.replacement.ruleset import REUSED_S
 from weave.features.runtimes.docker.replacement.sockets import ContainerSockets
-from weave.features.runtimes.docker.replacement.state import Connection, Replacement, Snapshot
+from weave.features.runtimes.docker.replacement.state import Connection, Replacement
 from weave.logs import fields
 from weave.system.concurrency import poll_until
 
@@ -56,18 +53,17 @@ class Environment:
     """What all replacements use."""
 
     engine: DockerApiClient
+    cache: ContainerCache
     handover: Handover
     report_rows: Callable[[], FeatureRows]
     expedite_health_checks: Callable[[str], None]
 
-    async def inspect(self, container: str) -> Snapshot:
-        """Describe a container, which may have been removed. Docker responds only after a start has ended."""
+    async def inspect(self, container_id: str) -> Inspection:
+        """Inspect a container now, which may have been removed. A switch cannot wait for the debounce of the cache."""
         try:
-            description = await self.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)
+            return await self.cache.inspect(container_id)
         except NoSuchObject:
-            return Snapshot(container_id=container)
-        with translate_parse_errors(f"container {container[:12]}"):
-            return state.parse_snapshot(description)
+            return state.REMOVED
 
     def find_netns(self, container: str) -> Path | None:
         """Return the network namespace of a container that is attached. That is never the host's namespace."""
@@ -119,12 +115,12 @@ class Switch:
         self._replacement = replace(self._replacement, phase=phase, error=self._replacement.error or error)
         self._save(self._replacement)
 
-    async def _inspect_new(self) -> Snapshot:
+    async def _inspect_new(self) -> Inspection:
         """Describe the new container; raise `EnvironmentFailure` if it has failed."""
         new = await self._environment.inspect(self._replacement.new)
-        if new.failure:
-            raise EnvironmentFailure(f"the new container {new.failure}")
-        if new.status == "running":
+        if failure := state.explain_failure(new):
+            raise EnvironmentFailure(f"the new container {failure}")
+        if new.state == "running":
             self._running_since = min(self._running_since, trio.current_time())
         return new
 
@@ -137,16 +133,16 @@ class Switch:
         begin = trio.current_time()
         while True:
             new = await self._inspect_new()
-            reason = await self._explain_unready(new) if new.status == "running" else "has not started"
+            reason = await self._explain_unready(new) if new.state == "running" else "has not started"
             if not reason:
                 return Phase.SWITCHING if self._replacement.old else Phase.ENDED
-            timeout_s = HEALTH_TIMEOUT_S if new.health else LISTEN_TIMEOUT_S
-            timeout_s = START_DEADLINE_S if new.status == "created" else timeout_s
+            timeout_s = HEALTH_TIMEOUT_S if new.health_status else LISTEN_TIMEOUT_S
+            timeout_s = START_DEADLINE_S if new.state == "created" else timeout_s
             if trio.current_time() - begin >= timeout_s:
                 raise EnvironmentFailure(f"the new container is not ready after {timeout_s:.0f} s: it {reason}")
             await trio.sleep(2 * POLL_S)
 
-    async def _explain_unready(self, new: Snapshot) -> str:
+    async def _explain_unready(self, new: Inspection) -> str:
         uptime_s = trio.current_time() - self._running_since
         paths = {attachment.netns for attachment in self._environment.handover.list_attachments(new.container_id)}
         # The driver registers the aliases together with this path. After a router restart, the path stays Docker's.
@@ -176,16 +172,16 @@ class Switch:
 
     async def _drain(self) -> Phase:
         """Wait for the open requests before the hold, so that a slow request does not delay other clients."""
-        old = await self._environment.inspect(self._replacement.old)
+        grace_s = state.grace_period_s(await self._environment.inspect(self._replacement.old))
         await self._wait_for_clients_to_leave()
         endless = (await self._old_sockets.read_traffic()).finite
-        deadline = trio.current_time() + old.grace_s
+        deadline = trio.current_time() + grace_s
         while endless and trio.current_time() < deadline:
             endless &= (await self._poll_traffic()).finite
-        await self._wait_with_hold(endless, old.grace_s)
+        await self._wait_with_hold(endless, grace_s)
         if self._replacement.new:
             return Phase.STOPPING
-        await self._old_sockets.hold_syns(old.grace_s + DRAINED_S)
+        await self._old_sockets.hold_syns(grace_s + DRAINED_S)
         return Phase.DRAINED
 
     async def _wait_for_clients_to_leave(self) -> None:
@@ -219,8 +215,8 @@ class Switch:
         return await self._old_sockets.read_traffic()
 
     async def _wait_until_stopped(self) -> Phase:
-        old = await self._environment.inspect(self._replacement.old)
-        with trio.move_on_after(old.grace_s + DRAINED_S):
+        grace_s = state.grace_period_s(await self._environment.inspect(self._replacement.old))
+        with trio.move_on_after(grace_s + DRAINED_S):
             await self._wait_until_detached()
         await self._old_sockets.release()
         return Phase.ENDED
@@ -232,20 +228,22 @@ class Switch:
         replacement, environment = self._replacement, self._environment
         store = environment.handover.networks.previous_addresses
         old = await environment.inspect(replacement.old)
-        new = await environment.inspect(replacement.new)
-        if new.failure and old.status == "running":  # the router has been down since the drain
-            self._advance(Phase.ABORTING, f"the new container {new.failure}")
+        grace_s = state.grace_period_s(old)
+        new = await environment.cache.refresh_container(replacement.new)
+        failure = state.explain_failure(new.inspection if new else state.REMOVED)
+        if new is None or (failure and old.state == "running"):  # the router has been down since the drain
+            self._advance(Phase.ABORTING, f"the new container {failure}")
             return Phase.ABORTING
-        store.retain_previous_ips(replacement.name, old.grace_s + START_DEADLINE_S)
+        store.retain_previous_ips(replacement.name, grace_s + START_DEADLINE_S)
         with store.reserve_while_joining(replacement.addresses):
-            await self._old_sockets.hold_syns(old.grace_s + HOLD_S)
+            await self._old_sockets.hold_syns(grace_s + HOLD_S)
             await self._stop(old)
             with trio.move_on_after(DETACH_TIMEOUT_S):
                 await self._wait_until_detached()
-            await environment.handover.move_ips(replacement, new)
+            await environment.handover.move_ips(replacement, new.addresses)
         with suppress(NoSuchObject):
             await environment.engine.call("DELETE", "containers", replacement.old, deadline_s=START_DEADLINE_S)
-        if new.name not in ("", replacement.name):
+        if new.name != replacement.name:
             await environment.engine.call(
                 "POST", "containers", new.container_id, "rename", query={"name": replacement.name}
             )
@@ -261,8 +259,10 @@ class Switch:
             await self._stop(await self._environment.inspect(self._replacement.new))
         return Phase.ENDED
 
-    async def _stop(self, container: Snapshot) -> None:
-        deadline_s = container.grace_s + START_DEADLINE_S
+    async def _stop(self, container: Inspection) -> None:
+        if container is state.REMOVED:
+            return
+        deadline_s = state.grace_period_s(container) + START_DEADLINE_S
         with suppress(NoSuchObject):
             await self._environment.engine.call(
                 "POST", "containers", container.container_id, "stop", deadline_s=deadline_s
