@@ -57,7 +57,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
             return socket.create_server(("::", PORT), family=socket.AF_INET6, dualstack_ipv6=True)
 
         listener = net.stack.enter_context(run_in_netns(container.descriptor, listen))
-        yield Server(net, client, f"{prefix}2", listener, ContainerSockets(lambda: container.path))
+        yield Server(net, client, f"{prefix}2", listener, ContainerSockets(lambda: container.path, [PORT]))
 
 
 def send(sender: socket.socket, receiver: socket.socket) -> None:
@@ -74,7 +74,7 @@ def test_a_request_is_open_until_its_answer(server: Server) -> None:
     assert trio.run(server.sockets.list_listening_ports) == {PORT}
     earlier, _idle = server.connect(), server.connect()
     send(*earlier)
-    trio.run(server.sockets.track_requests, [PORT])
+    trio.run(server.sockets.track_requests)
     client, accepted = server.connect()
     for sender, receiver in ((client, accepted), (accepted, client), (client, accepted)):
         send(sender, receiver)
@@ -88,7 +88,7 @@ def test_a_request_is_open_until_its_answer(server: Server) -> None:
 
 
 def test_a_hold_delays_only_new_connections_and_expires(server: Server) -> None:
-    trio.run(server.sockets.track_requests, [PORT])
+    trio.run(server.sockets.track_requests)
     established = server.connect()
     begin = time.monotonic()
     trio.run(server.sockets.hold_syns, 2)

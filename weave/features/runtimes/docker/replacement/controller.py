@@ -112,6 +112,8 @@ class ReplacementController:
         """Restore the records, and with them the standby, before any backend is published."""
         for replacement in self._table.read():
             self._save(replacement)
+            if replacement.phase is Phase.STOPPING:  # no container may have the name when the driver first resyncs
+                self._environment.handover.retain_ips(replacement)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Continue the stored replacements, and run new replacements, until cancelled."""

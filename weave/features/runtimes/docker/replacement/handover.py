@@ -15,6 +15,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.previous_addresses import ReservationKind
+from weave.features.runtimes.docker.engine import START_DEADLINE_S
 from weave.features.runtimes.docker.replacement.state import Replacement
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
@@ -39,26 +40,40 @@ class Handover:
         for attachment in self.list_attachments(replacement.new):
             await self._extend(attachment, attachment.addresses, fqdns)
 
+    def retain_ips(self, replacement: Replacement, grace_s: int = 0) -> None:
+        """Keep the name's reservations from the stop of the old container to the rename of the new container."""
+        self.networks.previous_addresses.retain_previous_ips(replacement.name, grace_s + START_DEADLINE_S)
+
     async def move_ips(self, replacement: Replacement, primary_ips: Collection[IPAddress]) -> None:
         """Add the IPs of the stopped container to the new container, to which Docker has assigned `primary_ips`."""
-        store, name = self.networks.previous_addresses, replacement.name
-        attachments = self.list_attachments(replacement.new)
-        subnets = {address.network for attachment in attachments for address in attachment.addresses}
-
-        def select(addresses: Collection[IPAddress]) -> list[IPAddress]:
-            return [address for address in addresses if any(address in subnet for subnet in subnets)]
-
-        permanent = select(store.find_ips(ReservationKind.PERMANENT, name))
+        store, name, new = self.networks.previous_addresses, replacement.name, replacement.new
+        permanent = [ip for ip in store.find_ips(ReservationKind.PERMANENT, name) if self._find_interface(new, ip)]
+        temporary = [ip for ip in primary_ips if self._find_interface(new, ip)]
         # The reservations come first, or services and sites would take the added IPs for backends.
-        await store.reserve_ips(ReservationKind.TEMPORARY, name, select(primary_ips))
+        await store.reserve_ips(ReservationKind.TEMPORARY, name, temporary)
         await store.reserve_ips(ReservationKind.INHERITED, name, permanent)
-        for attachment in attachments:
-            for subnet in sorted({address.network for address in attachment.addresses}, key=str):
-                for address in dict.fromkeys(ip for ip in (*permanent, *replacement.addresses) if ip in subnet):
-                    try:
-                        await self._extend(attachment, [parse_ip_interface(f"{address}/{subnet.prefixlen}")])
-                    except Conflict as exc:
-                        log.warning("cannot hand an IP over", extra=fields(container=name, address=address, reason=exc))
+        for ip in dict.fromkeys((*permanent, *replacement.addresses)):
+            if (interface := self._find_interface(new, ip)) is None:
+                continue
+            attachment, prefix_length = interface
+            try:
+                await self._extend(attachment, [parse_ip_interface(f"{ip}/{prefix_length}")])
+            except Conflict as exc:
+                log.warning("cannot hand an IP over", extra=fields(container=name, address=ip, reason=exc))
+
+    def _find_interface(self, container: str, ip: IPAddress) -> tuple[ContainerAttachment, int] | None:
+        """Return a container's interface in the network of an IP, and the prefix length of that network.
+
+        The subnet alone does not decide, because the common subnet contains the subnets of the isolated networks.
+        """
+        find_subnet = self.networks.subnet_allocator.find_subnet
+        interfaces = [
+            (attachment, own.network.prefixlen)
+            for attachment in self.list_attachments(container)
+            for own in attachment.addresses
+            if ip in own.network and find_subnet(ip) == find_subnet(own.ip)
+        ]
+        return max(interfaces, key=lambda interface: interface[1], default=None)
 
     async def _extend(
         self, attachment: ContainerAttachment, addresses: Collection[IPInterface], fqdns: tuple[str, ...] = ()

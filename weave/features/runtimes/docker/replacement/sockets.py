@@ -29,18 +29,18 @@ ACTIVE_S = 0.5
 class ContainerSockets:
     """The TCP sockets in the network namespace of one container."""
 
-    def __init__(self, find_netns: Callable[[], Path | None]) -> None:
+    def __init__(self, find_netns: Callable[[], Path | None], ports: Collection[int] = ()) -> None:
+        """`ports` are the TCP ports to drain. Without them, the container gets no table."""
         self._find_netns = find_netns
-        self._ports: Collection[int] = ()
+        self._ports = ports
 
     async def list_listening_ports(self) -> frozenset[int]:
         """Return the ports that other containers can reach."""
         return await self._run(_list_listening_ports) or frozenset()
 
-    async def track_requests(self, ports: Collection[int]) -> None:
-        """Begin to record the requests to these ports."""
-        self._ports = ports
-        await self._load(table_replacement_script(ruleset.drain_table(ports)))
+    async def track_requests(self) -> None:
+        """Begin to record the requests."""
+        await self._load(table_replacement_script(ruleset.drain_table(self._ports)))
 
     async def read_traffic(self) -> Traffic:
         """Return the connections that are in use."""

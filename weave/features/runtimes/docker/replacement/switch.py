@@ -78,7 +78,7 @@ class Switch:
         self._replacement = replacement
         self._environment = environment
         self._save = save
-        self._old_sockets = ContainerSockets(partial(environment.find_netns, replacement.old))
+        self._old_sockets = ContainerSockets(partial(environment.find_netns, replacement.old), replacement.ports)
         self._new_sockets = ContainerSockets(partial(environment.find_netns, replacement.new))
         self._running_since = inf
 
@@ -96,7 +96,7 @@ class Switch:
         while (phase := self._replacement.phase) is not Phase.ENDED:
             try:
                 if not is_tracking and phase is not Phase.ABORTING:
-                    await self._old_sockets.track_requests(self._replacement.ports)
+                    await self._old_sockets.track_requests()
                     is_tracking = True
                 self._advance(await phases[phase]())
             except WeaveError as exc:
@@ -234,7 +234,7 @@ class Switch:
         if new is None or (failure and old.state == "running"):  # the router has been down since the drain
             self._advance(Phase.ABORTING, f"the new container {failure}")
             return Phase.ABORTING
-        store.retain_previous_ips(replacement.name, grace_s + START_DEADLINE_S)
+        environment.handover.retain_ips(replacement, grace_s)
         with store.reserve_while_joining(replacement.addresses):
             await self._old_sockets.hold_syns(grace_s + HOLD_S)
             await self._stop(old)
@@ -254,7 +254,10 @@ class Switch:
 
     async def _abort(self) -> Phase:
         """Stop the new container. It stays, so that its log can be read."""
-        await self._old_sockets.release()
+        try:
+            await self._old_sockets.release()
+        except EnvironmentFailure as exc:  # a hold expires by itself, but the end of the standby needs the stop
+            log.warning("cannot end a drain", extra=fields(container=self._replacement.old, reason=exc))
         if self._replacement.new:
             await self._stop(await self._environment.inspect(self._replacement.new))
         return Phase.ENDED
