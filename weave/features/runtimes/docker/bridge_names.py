@@ -20,23 +20,24 @@ class BridgeNameTracker:
     def __init__(self, cache: ContainerCache, networks: NetworkController) -> None:
         self._cache = cache
         self._network_controller = networks
-        self._reported_names: list[NamesByNetwork] = []
+        self._reported_inputs: list[tuple[frozenset[str], NamesByNetwork]] = []
         networks.dns_interceptor.find_bridge_names.subscribe(self._find_bridge_names)
         cache.on_changed.subscribe(self._report_change)
 
-    def _list_names(self) -> list[NamesByNetwork]:
-        return [container.inspection.names_by_network for container in self._cache.containers.values()]
-
     def _report_change(self) -> None:
-        if (names := self._list_names()) != self._reported_names:
-            self._reported_names = names
+        """Compare the listed networks too, which Docker may update later than the inspection."""
+        containers = self._cache.containers.values()
+        inputs = [(container.network_names, container.inspection.names_by_network) for container in containers]
+        if inputs != self._reported_inputs:
+            self._reported_inputs = inputs
             self._network_controller.dns_interceptor.invalidate_container_networks()
 
     def _find_bridge_names(self, container_id: str) -> frozenset[str]:
         client = self._cache.containers.get(container_id)
         client_networks = () if client is None else client.network_names
         weave_networks = self._network_controller.registry.docker_network_names()
-        return select_bridge_names(client_networks, weave_networks, self._list_names())
+        names = (container.inspection.names_by_network for container in self._cache.containers.values())
+        return select_bridge_names(client_networks, weave_networks, names)
 
 
 def select_bridge_names(

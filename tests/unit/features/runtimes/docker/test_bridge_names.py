@@ -73,3 +73,21 @@ async def test_a_name_counts_from_creation_to_disconnect_or_removal(autojump_clo
         assert await has_db_after(ContainerEvent("network-connect", "db"))
         del engine.containers["db"]
         assert not await has_db_after(ContainerEvent("destroy", "db"))
+
+
+async def test_a_network_that_docker_lists_after_the_inspection_invalidates_the_names(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    engine, reported = Engine(), []
+    async with fake_host() as home:
+        BridgeNameTracker(cache := cache_of(engine), networks := build_networks(home))
+        interceptor = networks.dns_interceptor
+        monkeypatch.setattr(
+            type(interceptor),
+            "invalidate_container_networks",
+            lambda _: reported.append(interceptor.find_bridge_names.first_result("web")),
+        )
+        await cache.inspect("web")
+        for engine.containers["web"] in (describe("web"), describe("web", "private")):
+            await cache.read()
+        assert reported[-1] == {"web", "web-1"}

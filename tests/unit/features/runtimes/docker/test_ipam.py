@@ -513,3 +513,21 @@ async def test_a_full_pool_reclaims_a_secondary_address_but_no_static_ip(
         responses = [await call(driver, "IpamDriver.RequestAddress", PoolID=pool) for _ in range(5)]
         assert [response.get("Address") for response in responses[3:]] == ["10.32.0.65/24", None]
         assert [*map(str, home.containers.attachments()[0].addresses)] == [primary]
+
+
+async def test_an_inherited_mark_that_an_earlier_release_has_left_is_deleted(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, _, driver):
+        store = driver._network_controller.previous_addresses
+        await store.reserve_ips(ReservationKind.INHERITED, "removed", [parse_address("10.32.0.5")])
+        await trio.sleep(UNUSED_S)
+        assert store.list_reservations(ReservationKind.INHERITED) == []
+
+
+async def test_a_guess_ends_with_the_allocation_of_a_container_that_never_joins(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        await driver._ipam_driver.save_addresses_for_restart("db", [[parse_ip_interface("10.32.0.5/24")]])
+        engine.containers, engine.locked = [listed("db")], {"db"}
+        assert (await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"] == "10.32.0.5/24"
+        engine.containers, engine.locked = [listed("web")], set()
+        await trio.sleep(2 * UNUSED_S)
+        assert "Err" not in (await join(driver, Address="10.32.0.5"))[1]  # type: ignore[operator]

@@ -373,6 +373,7 @@ class DockerIpamDriver:
                     "releasing an address whose container never joined the Docker network",
                     extra=fields(address=interface),
                 )
+                self._guessed_names.pop(interface.ip, None)
                 with suppress(NotFound):
                     await self._address_manager.release(owner, interface.ip)
 
@@ -478,7 +479,8 @@ class DockerIpamDriver:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
         store = self._previous_address_store
-        for name in sorted({*store.list_container_names()} - names):
+        reservations = store.list_reservations(*PREVIOUS_KINDS, ReservationKind.INHERITED)
+        for name in sorted({reservation.name for reservation in reservations} - names):
             await store.release_previous_ips(name)
         self._containers_with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
