@@ -17,6 +17,7 @@ from tests.sim.node import Node
 from tests.sim.scribe import Scribe
 from tests.sim.world import World
 from tests.unit.features.notify.observations import crash, endpoint, observe
+from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.notify import ReceiverFormat
 from weave.api.presence import HostState
@@ -143,10 +144,13 @@ class Host(Node):
             raise KeyError("a bug")
         presence = self._presence()
         reachable = [host for host in self.site.hosts if host.name in presence.connected]
+        nicknames = {peer: ip for peer, ip in self.core.nicknames().items() if peer not in self.core.removed_peers()}
+        lost = [ip for peer, ip in nicknames.items() if peer not in presence.connected]
         return observe(
-            {peer: name for peer, name in self.core.nicknames().items() if peer not in self.core.removed_peers()},
+            nicknames,
             presence,
             [crash(host.ip) for host in reachable if host.has_crashed_database]
+            + [codes.PEER_UNREACHABLE.finding(self.ip, other_host=ip, peer=ip) for ip in lost]
             + [fault for host in reachable for fault in host.faults],
             Endpoints=[endpoint(host.name, host.ip) for host in reachable if not host.has_crashed_database],
         )

@@ -1,9 +1,10 @@
 """Faults give one message and one all-clear at an HTTPS receiver on the internet, and routine work gives none.
 
-The hold time of a minute is real here, so CI runs only the first test. tests/sim/test_notify.py has the long outages.
+The hold time is real here, so CI runs only the first test. tests/sim/test_notify.py has the long outages.
 """
 
 import json
+import re
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -18,6 +19,7 @@ import weave
 from tests.lab.wan.network import HOSTS, Wan, script
 from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
+from weave.api.severity import BROKEN, WARNING
 from weave.features.notify.sender import HOLD_S
 from weave.lab import probes
 
@@ -140,8 +142,8 @@ def expect_all_clear(wan: Wan, inbox: Inbox, earlier_count: int) -> set[str]:
     return {line.partition(": ")[2] for line in lines}
 
 
-def broken_hosts(message: dict[str, Any]) -> list[str]:
-    return sorted(line.removeprefix("BROKEN on ").partition(":")[0] for line in message["body"].splitlines())
+def reported_hosts(message: dict[str, Any]) -> list[str]:
+    return sorted(re.sub("^(BROKEN|WARNING) on ", "", line).partition(":")[0] for line in message["body"].splitlines())
 
 
 def test_one_host_sends_to_a_receiver_that_another_has_added(wan: Wan, receiver: Path) -> None:
@@ -176,7 +178,7 @@ def test_a_crashed_database(wan: Wan, inbox: Inbox, database: str) -> None:
     wan.docker["home1"].run("exec", database, "sh", "-c", ": > /crash")
     [message] = expect_messages(inbox, 1)
     assert message["body"].startswith("BROKEN on home1: the container shop-db-1 has crashed: Exited (")
-    assert broken_hosts(message) == ["home1"]
+    assert reported_hosts(message) == ["home1"]
     print(wan.succeed("office1", "weave notify ls"))
     wan.docker["home1"].run("start", database)
     assert expect_all_clear(wan, inbox, 1) == {"shop-db-1 on home1"}
@@ -185,7 +187,10 @@ def test_a_crashed_database(wan: Wan, inbox: Inbox, database: str) -> None:
 def test_a_power_cut(wan: Wan, inbox: Inbox) -> None:
     victim = "home1" if find_sender(wan) == "home2" else "home2"
     with powered_off(wan, victim):
-        assert [*map(broken_hosts, expect_messages(inbox, 1))] == [[victim]]
+        [message] = expect_messages(inbox, 1)
+        verdict = json.loads(wan.run("vps", "weave check --json").stdout)["Verdict"]["State"]
+    assert reported_hosts(message) == [victim]
+    assert (message["body"].split()[0], verdict) in (("BROKEN", BROKEN), ("WARNING", WARNING))
     assert expect_all_clear(wan, inbox, 1) == {f"the host {victim}"}
 
 
@@ -193,14 +198,14 @@ def test_the_death_of_the_sender(wan: Wan, inbox: Inbox) -> None:
     sender = find_sender(wan)
     expected = [["home1", "home2", "vps"], ["office1", "vps"]] if sender == "vps" else [[sender]]  # the VPS relays
     with powered_off(wan, sender):
-        assert sorted(map(broken_hosts, expect_messages(inbox, len(expected)))) == expected
+        assert sorted(map(reported_hosts, expect_messages(inbox, len(expected)))) == expected
     assert expect_all_clear(wan, inbox, len(expected)) == {f"the host {host}" for hosts in expected for host in hosts}
 
 
 def test_a_cut_line(wan: Wan, inbox: Inbox) -> None:
     with wan.uplink_cut("home"):
         [message] = expect_messages(inbox, 1)
-    assert broken_hosts(message) == ["home1", "home2"]
+    assert reported_hosts(message) == ["home1", "home2"]
     assert expect_all_clear(wan, inbox, 1) == {"the host home1", "the host home2"}
 
 
@@ -208,7 +213,7 @@ def test_each_partition_that_reaches_the_receiver_sends(wan: Wan, inbox: Inbox) 
     with ExitStack() as stack:
         wan.succeed("vps", "nft -f -", BLOCK_HOME)
         stack.callback(wan.succeed, "vps", "nft delete table ip cut")
-        by_client = {message["client"]: broken_hosts(message) for message in expect_messages(inbox, 2)}
+        by_client = {message["client"]: reported_hosts(message) for message in expect_messages(inbox, 2)}
     assert by_client.pop(SITE_PUBLIC_IPS["home"]) == ["office1", "vps"]
     assert by_client in ({client: ["home1", "home2"]} for client in (VPS_PUBLIC_IP, SITE_PUBLIC_IPS["office"]))
     assert expect_all_clear(wan, inbox, 2) == {f"the host {host}" for host in HOSTS}

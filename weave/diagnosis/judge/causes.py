@@ -46,13 +46,13 @@ def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
 
     Findings about packet loss come after their possible causes.
     """
-    return _merge_identical_findings(_drop_link_symptoms(findings))
+    return merge_identical_findings(_drop_link_symptoms(findings))
 
 
 def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Link the findings about whole hosts to their root causes, and merge them for display."""
     linked = link_host_findings(findings)
-    return sorted(_merge_identical_findings(_merge_timeouts(linked)), key=_importance)
+    return sorted(merge_identical_findings(_merge_timeouts(linked)), key=_importance)
 
 
 def link_host_findings(findings: Iterable[Finding]) -> list[Finding]:
@@ -215,7 +215,8 @@ def _drop_link_symptoms(findings: Iterable[Finding]) -> list[Finding]:
     )
 
 
-def _merge_identical_findings(findings: Iterable[Finding]) -> list[Finding]:
+def merge_identical_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Fold the findings that would print the same line. This comes last, and decides nothing about any finding."""
     groups: dict[tuple[str, ...], list[Finding]] = {}
     for finding in findings:
         key = severity_of(finding), finding.category, finding.text, finding.other_host, finding.explained_by

@@ -95,7 +95,7 @@ def link_dependencies(
         linked = [
             _explain(finding, error, is_starting=qualifier is Qualifier.STARTING) if finding in explained else finding
             for finding in linked
-            if not (_is_repeated_by(finding, error) or (finding in explained and finding.has_code(*WAITING)))
+            if not (_is_repeated_by(finding, connection) or (finding in explained and finding.has_code(*WAITING)))
         ]
     return [*causes, *_link_suspects(linked, dependencies), *untested]
 
@@ -157,7 +157,7 @@ def _describe_cause(
         affected |= dependency.server_ids | error.container_ids
         server = ContainerRef(min(dependency.server_ids, default=""), dependency.server)
         subject = directory.subject_of(replace(error, container=error.container or server))
-    elif any(_is_repeated_by(finding, error) for finding in findings):
+    elif any(_is_repeated_by(finding, connection) for finding in findings):
         subject = directory.subject_of(error)
     else:
         client = next((row.subject for row in symptoms if _container_id(row) == dependency.client_id), None)
@@ -197,13 +197,15 @@ def _container_id(finding: Finding) -> str:
     return "" if finding.container is None else finding.container.container_id
 
 
-def _is_repeated_by(finding: Finding, error: Finding) -> bool:
+def _is_repeated_by(finding: Finding, connection: _FailedConnection) -> bool:
     """Return whether the error of a connection is also a finding of its host."""
+    dependency, error, _ = connection
     if (finding.code, finding.host, finding.other_host) != (error.code, error.host, error.other_host):
         return False
-    if error.container is not None and finding.container is not None:
-        return _container_id(finding) == _container_id(error)
-    return finding.cause == error.cause  # the reader would get the same line twice
+    endpoints = (
+        dependency.server_ids if error.has_code(*SERVER_FAULTS) else {dependency.client_id, *dependency.server_ids}
+    )
+    return not finding.container_ids or not finding.container_ids.isdisjoint(error.container_ids or endpoints)
 
 
 def _explain(symptom: Finding, error: Finding, *, is_starting: bool = False) -> Finding:

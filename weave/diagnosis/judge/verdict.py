@@ -14,7 +14,7 @@ from weave.diagnosis.judge.causes import (
     link_path_causes,
     link_unknown_hosts,
     merge_host_findings,
-    sort_by_severity,
+    merge_identical_findings,
 )
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.diagnosis.judge.dependencies import attribute_to_server, link_dependencies, report_stopped_sites
@@ -117,9 +117,8 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
     findings = _link_dependencies(findings, observed.dependencies, Directory())
     if any(severity_of(finding) != NOTE for finding in findings):  # a site that works needs no other host
         findings = link_unknown_hosts(findings, observed.unknown_hosts)
-    distinct = {(finding.host, finding.cause, severity_of(finding)): finding for finding in findings}
     return CheckResult(
-        sort_by_severity(distinct.values()),
+        merge_identical_findings(findings),
         sorted({host for result in results for host in result.checked_hosts}),
         observed.summary,
         path_results=[path for result in results for path in result.path_results],

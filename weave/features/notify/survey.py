@@ -159,11 +159,19 @@ class _SurveyBuilder:
             subject = Subject(Scope.REACHABILITY, peer)
             if peer in presence.connected:
                 if peer in unresponsive:
-                    self._add_fault(subject, unresponsive[peer])
+                    finding = unresponsive[peer]
+                    self._add_fault(subject, finding, is_warning=finding in self._evaluation.warnings)
             elif peer not in self._absences and peer not in self._survey.removed:
                 finding_type = UNREACHABLE_BY_STATE.get(presence.state_of(peer), codes.PEER_UNREACHABLE)
-                self._add_fault(subject, finding_type.finding(name, peer=name))
+                self._add_fault(subject, finding_type.finding(name, peer=name), is_warning=not self._is_missed(peer))
         self._survey.failing.update(key.subject for key in self._survey.faults)
+
+    def _is_missed(self, peer: PeerName) -> bool:
+        """Return whether the check calls the loss of a host an error. It only warns of a host without containers."""
+        return any(
+            peer in error.subject.peers or error.has_code(codes.MESH_ISOLATED, codes.PEER_REPLACED)
+            for error in self._evaluation.errors
+        )
 
     def _add_errors(self, *, has_lost_host: bool) -> None:
         error_codes = {error.code for error in self._evaluation.errors}

@@ -116,6 +116,15 @@ def test_an_unrelated_fault_hides_no_crash() -> None:
     assert {*subjects(result)} == {DATABASE, Subject(Scope.WORKLOAD, P2, "shop/cache"), HOME2}
 
 
+def test_a_finding_is_recognised_by_its_container_and_not_by_its_words() -> None:
+    hung = codes.SERVER_NOT_ACCEPTING.finding("home2", port=5432, container="shop/db", waiting=3)
+    reported = [replace(hung, cause=name).affecting(f"{name}-of-home2") for name in ("db", "cache")]
+    presence = Presence.of_connected(P1, NICKNAMES.keys())
+    errors = observe(NICKNAMES, presence, [crash("vps", "web"), *reported], [dependency(hung)]).evaluation.errors
+    causes = [error.cause for error in errors if error.code == hung.code]
+    assert causes == [f"shop/web does not reach shop/db: {hung.cause}", "cache"]
+
+
 def test_each_cause_on_a_host_is_a_fault_of_its_own() -> None:
     other = codes.RECONCILE_FAILED.finding("home2", message="another error")
     assert [*survey(FULL_DISK, other).faults] == [(HOME2, FULL_DISK.code), (HOME2, other.code)]
@@ -154,6 +163,26 @@ def test_a_stopped_docker_is_a_fault_unless_its_host_is_drained() -> None:
         "WARNING on home2: Docker is stopped"
     )
     assert not survey(outage, absences={P2: Absence(is_removed=False)}).faults
+
+
+UNREACHABLE = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
+DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("home2")
+
+
+@pytest.mark.parametrize(
+    ("findings", "lost", "label"),
+    [
+        ([UNREACHABLE], P2, "BROKEN"),
+        ([UNREACHABLE.qualified(Qualifier.UNUSED)], P2, "WARNING"),
+        ([codes.MESH_ISOLATED.finding("vps", other_host="office1", port=6783)], P2, "BROKEN"),
+        ([codes.ROUTER_UNRESPONSIVE.finding("home2", other_host="vps", host="home2")], None, "WARNING"),
+        ([DOCKER_STOPPED], None, "WARNING"),
+        ([DOCKER_STOPPED, DATABASE_GONE], None, "BROKEN"),
+    ],
+)
+def test_a_message_has_the_severity_of_the_check(findings: list[Finding], lost: PeerName | None, label: str) -> None:
+    fault, *_ = survey(*findings, lost=lost).faults.values()
+    assert describe_fault(fault).startswith(f"{label} on home2: ")
 
 
 def test_a_merged_finding_is_a_fault_of_each_host() -> None:
