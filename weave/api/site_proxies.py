@@ -22,8 +22,8 @@ class ProxiedSite:
     name: str
     backends: Sequence[SiteBackend] = ()
     """Empty for a service of the proxy itself."""
-    is_root_routed: bool = True
-    """The router matches every request for the path `/`."""
+    routed_prefix: str = "/"
+    """A path for which the router matches every request; empty if none is known."""
     has_entry_points: bool = False
     """The router names its entry points, so it may be meant for only some of the proxies."""
     may_use_default_certificate: bool = False

@@ -54,6 +54,7 @@ EXPIRED = replace(PAGE, certificate_error="its certificate expired", is_certific
 BAD_REQUEST = HttpResponse(400, {"date": "today"})
 TO_ITSELF = HttpResponse(302, {"location": "/"})
 BEHIND_LOGIN = replace(SITE, login_urls=["http://c1:9091/verify"])
+AT_API = replace(SITE, routed_prefix="/api")
 Server = HttpResponse | Callable[[Page], HttpResponse]
 LANDING_PAGE = HttpResponse(200, {"content-length": "612"})
 BESIDE_CATCH_ALL = replace(SITE, has_catch_all=True)
@@ -128,6 +129,10 @@ def require_cookies(page: Page) -> HttpResponse:
     return PAGE if page.cookies == {"a": "1", "b": "2"} else redirect
 
 
+def fail_at_api(page: Page) -> HttpResponse:
+    return HttpResponse(500) if page.target == "/api" else NOT_FOUND
+
+
 def accept_only_localhost(page: Page) -> HttpResponse:
     return PAGE if page.host_name == "localhost" else BAD_REQUEST
 
@@ -173,7 +178,8 @@ def check(*changes: Change) -> CheckReport:
         case("ingress-not-tested", OK, "UDP", ports(53, protocol="udp"), h1(probe_outcomes={"udp": ""})),
         case("ingress-not-tested", OK, "2000-2009/tcp", ports(*range(2000, 2010)), CLOSED),
         case("ingress-not-tested", OK, "did not respond", service(Publish=["h2"]), h2(rpc_responses={"alive": None})),
-        case("ingress-not-tested", OK, "rule", proxy({80: NOT_FOUND}, site=replace(SITE, is_root_routed=False))),
+        case("ingress-not-tested", OK, "rule", proxy({80: NOT_FOUND}, site=replace(SITE, routed_prefix=""))),
+        case("site-application-error", BROKEN, "/api", proxy({80: fail_at_api}, fail_at_api, AT_API)),
         case("site-port-closed", WARNING, "port 80,", proxy({8080: DASHBOARD})),
         case(
             "site-certificate-missing",

@@ -1,9 +1,10 @@
 """Decide what a visitor of a site gets, and whether the proxy, a login server or the application has failed. No I/O.
 
-A visit requests `/`, and follows the redirects within the site. weave does not know a proxy's entry points, so a site
-is visited at each port that clients can reach, and the most conclusive response counts. A proxy's error looks like that
-of an application. So after an error, the same request goes directly to the servers behind the proxy. A login or a
-catch-all router answers in place of the application, so their responses need the direct request too.
+A visit requests `/` or the router's path prefix, and follows the redirects within the site. weave does not know a
+proxy's entry points, so a site is visited at each port that clients can reach, and the most conclusive response counts.
+A proxy's error looks like that of an application. So after an error, the same request goes directly to the servers
+behind the proxy. A login or a catch-all router answers in place of the application, so their responses need the direct
+request too.
 """
 
 import re
@@ -176,6 +177,11 @@ def plan_requests(ports: Sequence[EntryPoint]) -> tuple[list[EntryPoint], list[E
         standard += known
         others += [] if known else both
     return standard, others
+
+
+def first_page_of(site: ProxiedSite, entry_point: EntryPoint) -> Page:
+    """Return the request with which a visit begins."""
+    return Page(site.name, entry_point, site.routed_prefix or "/")
 
 
 def follow_redirect(

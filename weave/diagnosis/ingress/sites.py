@@ -28,6 +28,7 @@ from weave.diagnosis.findings.site_responses import (
     find_https_warning,
     find_rejection,
     find_site_fault,
+    first_page_of,
     follow_redirect,
     has_login_failed,
     has_server_failed,
@@ -84,7 +85,7 @@ class SiteProber:
         result = partial(
             IngressProbe, self._status.nickname, site.name, self._proxy.workload, is_optional=site.has_entry_points
         )
-        if exchange.kind is ResponseKind.UNROUTED and not site.is_root_routed:
+        if exchange.kind is ResponseKind.UNROUTED and not site.routed_prefix:
             return result(untested_reason="the router's rule may not match `GET /`")
         fault = await self._locate_failure(site, exchange) or await self._find_hidden_fault(site, exchange)
         return result(fault=fault or find_https_warning(self._proxy, site, exchanges))
@@ -120,8 +121,8 @@ class SiteProber:
 
     async def _find_hidden_fault(self, site: ProxiedSite, exchange: Exchange) -> Finding | None:
         """Test the backends of a site whose response is no error, but no page either."""
-        root = Page(site.name, exchange.page.entry_point)
-        if site.is_root_routed and may_be_login(site.name, exchange.response):
+        root = first_page_of(site, exchange.page.entry_point)
+        if site.routed_prefix and may_be_login(site.name, exchange.response):
             direct = await self._request_from_backends(site, root, root.forwarded_headers)
             return find_fault_behind_login(self._proxy, root, direct)
         if exchange.response.status in REJECTIONS:
@@ -132,7 +133,7 @@ class SiteProber:
 
     async def _visit_site(self, site: ProxiedSite, entry_point: EntryPoint) -> Exchange:
         """Visit a site at the proxy. A page that an unknown name gets too, and no backend sends, is no route."""
-        root = Page(site.name, entry_point)
+        root = first_page_of(site, entry_point)
         page, response = await self._visit(site, root, self._request_from_proxy)
         exchange = Exchange(classify_response(self._proxy, page, response), page, response)
         if not (site.has_catch_all and exchange.is_routed):

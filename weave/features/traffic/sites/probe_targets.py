@@ -8,12 +8,12 @@ from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import SiteTable
-from weave.features.traffic.sites.traefik.rules import RuleError, matches_all_requests, may_match_host_name, parse_rule
+from weave.features.traffic.sites.traefik.rules import RuleError, find_routed_prefix, may_match_host_name, parse_rule
 from weave.model.go_booleans import FALSE
 
 
 def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, is_outdated: bool) -> LocalProxy:
-    """Return a proxy with its sites. Of several routers for one host name, prefer a router for the path `/`."""
+    """Return a proxy with its sites. Of several routers for one host name, prefer that of the shortest prefix."""
     workload = table.proxies[proxy]
     proxy_type = settings.proxies[workload]
     scope = ProxyScope.of(table, proxy)
@@ -23,7 +23,8 @@ def describe_proxy(table: SiteTable, settings: SiteSettings, proxy: Member, *, i
     if not all(_is_safe_to_request(table, router) for router in catch_alls):
         catch_alls = []
     sites = [site for router in routers for site in _list_sites(table, proxy, router, catch_alls)]
-    by_name = {site.name: site for site in sorted(sites, key=lambda site: (site.name, site.is_root_routed))}
+    sites.sort(key=lambda site: (site.name, bool(site.routed_prefix), -len(site.routed_prefix)))
+    by_name = {site.name: site for site in sites}
     return LocalProxy(
         proxy.container.container_id,
         proxy.container.name,
@@ -66,7 +67,7 @@ def _list_sites(
             yield ProxiedSite(
                 name,
                 backends,
-                is_root_routed=_is_root_routed(options["rule"], name),
+                routed_prefix=_find_routed_prefix(options["rule"], name),
                 has_entry_points=bool(options.get("entrypoints")),
                 may_use_default_certificate=lacks_resolver,
                 has_catch_all=any(may_match_host_name(rule, name) for rule in other_rules),
@@ -84,8 +85,8 @@ def _list_login_urls(table: SiteTable, router: Definition) -> list[str]:
     return [*filter(None, urls)]
 
 
-def _is_root_routed(rule: str, host_name: str) -> bool:
+def _find_routed_prefix(rule: str, host_name: str) -> str:
     try:
-        return matches_all_requests(parse_rule(rule), host_name)
+        return find_routed_prefix(parse_rule(rule), host_name)
     except RuleError:  # weave has narrowed the rule, which is now nested too deeply
-        return False
+        return ""

@@ -7,22 +7,26 @@ from weave.features.traffic.sites.probe_targets import describe_proxy
 
 
 @pytest.mark.parametrize(
-    ("labels", "is_root_routed"),
+    ("labels", "prefixes"),
     [
-        ({"weave.site": "a.test"}, [True]),
-        ({"http.routers.a.rule": "Host(`a.test`) || Host(`b.test`) && PathPrefix(`/api`)"}, [True, False]),
-        ({"http.routers.a.rule": "Host(`a.test`)", "http.routers.b.rule": "Host(`a.test`) && Path(`/b`)"}, [True]),
-        ({"http.routers.a.rule": "Host(`a.test`) && ClientIP(`192.0.2.0/24`)"}, [False]),
-        ({"http.routers.a.rule": "Host(`a.test`)", "http.routers.a.tls": "true"}, [True]),
+        ({"weave.site": "a.test"}, ["/"]),
+        ({"http.routers.a.rule": "Host(`a.test`) || Host(`b.test`) && PathPrefix(`/api`)"}, ["/", "/api"]),
+        ({"http.routers.a.rule": "Host(`a.test`) && (PathPrefix(`/api`) || Path(`/b`))"}, ["/api"]),
+        ({"http.routers.a.rule": "Host(`a.test`) && PathPrefix(`/api`) && !Path(`/api`)"}, [""]),
+        ({"http.routers.a.rule": "Host(`a.test`) && PathPrefix(`/api`) && Method(`POST`)"}, [""]),
+        ({"http.routers.a.rule": "Host(`a.test`) && !PathPrefix(`/api`)"}, [""]),
+        ({"http.routers.a.rule": "Host(`a.test`)", "http.routers.b.rule": "Host(`a.test`) && Path(`/b`)"}, ["/"]),
+        ({"http.routers.a.rule": "Host(`a.test`) && ClientIP(`192.0.2.0/24`)"}, [""]),
+        ({"http.routers.a.rule": "Host(`a.test`)", "http.routers.a.tls": "true"}, ["/"]),
         ({"http.routers.a.rule": "Host(`a.test`)", "http.routers.a.service": "nas@file"}, []),
         ({"tcp.routers.a.rule": "HostSNI(`a.test`)"}, []),
         ({"http.middlewares.a.compress": "true"}, []),
     ],
 )
-def test_each_host_name_of_an_http_router_is_requested_once(labels: dict[str, str], is_root_routed: list[bool]) -> None:
+def test_each_host_name_of_an_http_router_is_requested_once(labels: dict[str, str], prefixes: list[str]) -> None:
     proxy = member(1, "edge", {})
     described = describe_proxy(table_of(proxy, member(2, "shop", labels)), SETTINGS, proxy, is_outdated=False)
-    assert [site.is_root_routed for site in described.sites] == is_root_routed
+    assert [site.routed_prefix for site in described.sites] == prefixes
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,7 @@ _VERSION_DEPENDENT = re.compile(r'\{[^0-9]|^".*\\')
 """Matches a quoted argument that may be a template of Traefik 2, or that has an escape sequence."""
 _PATH_SYNTAX = re.compile(r"[{%\\]")
 """Matches the start of a template of Traefik 2, or of an escape sequence."""
+_PLAIN_PREFIX = re.compile(r'(?<!!)PathPrefix\([`"](/[A-Za-z0-9._~/-]*)[`"]\)')
 _TOKEN = re.compile(r'`[^`]*`|"(?:[^"\\\n]|\\.)*"|&&|\|\||[A-Za-z]+|\S')
 _LITERAL_RUN = re.compile(r"(?:[a-z0-9-]|\\\.)+")
 _HOST_CALL = re.compile(r"""\bhost(?:sni)?\(\s*[`"']([^`"']*)""", re.IGNORECASE)
@@ -76,9 +77,13 @@ def has_negation(rule: Rule) -> bool:
     return rule.operator == NOT or any(map(has_negation, rule.operands))
 
 
-def matches_all_requests(rule: Rule, host_name: str) -> bool:
-    """Return whether a rule is certain to match every request for a host name."""
-    return _condition_for(rule, host_name, result=True) is True
+def find_routed_prefix(rule: Rule, host_name: str) -> str:
+    """Return a path prefix at which a rule is certain to match every request for a host name; else empty."""
+    condition = _condition_for(rule, host_name, result=True)
+    if isinstance(condition, bool):
+        return "/" if condition else ""
+    prefix = None if AND in condition else _PLAIN_PREFIX.search(condition)
+    return "" if prefix is None else prefix[1]
 
 
 def may_match_host_name(rule: Rule, host_name: str) -> bool:
