@@ -5,14 +5,14 @@ router's nursery, and a check stops waiting for them at its deadline.
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import Finding, Qualifier
 from weave.clock import sleep_until_multiple_of
 from weave.controllers.rpc import Body, Handler, RpcChannel
 from weave.errors import EnvironmentFailure, WeaveError
@@ -29,6 +29,18 @@ BLOCKED_S = 30.0
 """The run time after which a collector counts as blocked. It is not started again, so that threads do not pile up."""
 FREE_READINGS_S = 60.0
 """The interval at which the readings of past checks are freed."""
+MAX_SAMPLE = 32
+"""The number of containers of a host that get a test which needs a thread for each container."""
+
+
+def sample_containers[T](host: str, what: str, containers: Sequence[T]) -> tuple[Sequence[T], list[Finding]]:
+    """Return the containers whose `what` is tested, and a note if there are more."""
+    if len(containers) <= MAX_SAMPLE:
+        return containers, []
+    note = codes.ADDRESS_NOT_TESTED.finding(
+        host, target=f"{what} of some containers", error=f"a check samples {MAX_SAMPLE} containers of a host"
+    )
+    return containers[:MAX_SAMPLE], [note.qualified(Qualifier.HARMLESS)]
 
 
 class CheckChannel(RpcChannel):

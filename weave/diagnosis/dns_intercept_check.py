@@ -83,7 +83,7 @@ class DnsInterceptChecker:
         if not servers or (is_docker and servers[0] != DOCKER_DNS):
             return None
         query = partial(names.query_nameserver, servers[0], [name], client.address.version)
-        response = await self._reader.run_in_endpoint_netns(client, query)
+        response = await self._reader.run_dns_probe(client, query)
         if response.is_dropped_by_client_firewall or response.is_server_unroutable:
             return None
         return response if self._reader.is_attached(client) else None

@@ -96,7 +96,7 @@ class DockerResolverChecker:
             if not route.device:
                 return False
             is_filtered = server in conf.docker_container_upstream
-            if is_filtered and await self._npc_client.denies_egress(client.address, address, "udp", DNS_PORT):
+            if is_filtered and await self._npc_client.may_deny(client.address, address, "udp", DNS_PORT):
                 return False
         return True
 
@@ -105,7 +105,7 @@ class DockerResolverChecker:
             name = PUBLIC_NAME if ip_address(upstream.server).is_loopback else LOCAL_NAME
             job = partial(names.query_nameserver, upstream.server, [name], 4)
             if upstream.is_queried_from_container:
-                return await self._reader.run_in_endpoint_netns(senders[upstream], job)
+                return await self._reader.run_dns_probe(senders[upstream], job)
             return await trio.to_thread.run_sync(job)
 
         senders = {upstream: clients[0] for upstreams, clients in groups.items() for upstream in upstreams}

@@ -112,12 +112,12 @@ class HostChecker:
         links = batch.start("the links", measure, unmeasured)
         policy = batch.start("the network policies", self._npc_client.list_policy_findings, ())
         upstream = batch.start("the upstream DNS servers", partial(self._check_upstream, status), ())
-        read_containers = batch.start("the containers", self._kernel_reader.read_all_container_facts, ())
+        read_containers = batch.start("the containers", self._kernel_reader.read_all_container_facts, ((), ()))
         spoofed = batch.start("the source guard", self._find_spoofed_sources, ())
         tc_and_xfrm = batch.start("the tc filters and IPsec policies", read_tc, TcAndXfrmState())
 
         facts = await self._collect_facts(status, batch, self._read_network_and_repair_drift)
-        containers = await read_containers()
+        containers, unread = await read_containers()
         status, measured = await links()
         findings = self._evaluate_facts(status, facts)  # with the links' state after the probes
         findings += [replace(warning, host=host) for warning in await policy()]
@@ -142,7 +142,7 @@ class HostChecker:
         reported = [
             finding for finding in mesh_findings(status, alive) if is_initiator or finding.category in LOCAL_CATEGORIES
         ]
-        return [*findings, *tc_and_xfrm_findings(host, await tc_and_xfrm()), *link_findings, *reported]
+        return [*findings, *unread, *tc_and_xfrm_findings(host, await tc_and_xfrm()), *link_findings, *reported]
 
     async def check_settings(self, status: RouterStatus, batch: CollectorBatch) -> list[Finding]:
         """Return the findings about this host's sysctls, firewall and routes. Send no probes, and repair nothing."""

@@ -17,6 +17,7 @@ import trio
 from weave.api import codes
 from weave.api.findings import Finding, NameLookup, Qualifier
 from weave.controllers.rpc import Body, RpcChannel
+from weave.diagnosis.collectors import sample_containers
 from weave.diagnosis.findings.names import (
     DEFAULT_NAMESERVER,
     DnsResponse,
@@ -32,7 +33,7 @@ from weave.diagnosis.findings.names import (
 from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.gather import names
 from weave.diagnosis.host_check import add_upstream_firewall_cause
-from weave.diagnosis.status import DnsRecord, Endpoint, RouterStatus
+from weave.diagnosis.status import DnsRecord, RouterStatus
 from weave.diagnosis.trace import messages
 from weave.diagnosis.trace.endpoints import (
     TraceEndpoint,
@@ -55,8 +56,6 @@ TIMEOUT_S = 10.0
 """The timeout for the source's router, which waits for DNS servers."""
 ABSOLUTE_NAME_S = 1.0
 """The timeout for the query that tests whether a search domain hides a name."""
-MAX_RESOLVERS = 32
-"""The maximum number of containers per host in which plain `weave check` resolves a name."""
 HOST_NETNS = Path("/proc/self/ns/net")
 RESOLVER_FAULTS = (
     codes.DNS_SERVER_DOWN,
@@ -115,12 +114,10 @@ class NameChecker:
         weave_dns = {*map(str, status.bridge.ips), *(status.dns.anycast_server_ips if status.dns else ())}
         name_by_ip = {record.ip: record.hostname for record in reversed(status.dns_records)}
 
-        async def check(endpoint: Endpoint) -> list[Finding] | None:
-            src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
+        async def check(client: TraceEndpoint) -> list[Finding] | None:
+            src = named_endpoint_at(status, client.address)
             name = name_by_ip.get(str(src.address), "")
             if not name or not any(ip in (src.subnet or ()) for ip in status.bridge.ips):
-                return None
-            if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
                 return None
             if await self._npc_client.find_dns_denial(status, src) is not None:
                 return None
@@ -132,10 +129,16 @@ class NameChecker:
                 faults = [codes.ADDRESS_NOT_TESTED.finding(status.nickname, target=target, error=exc)]
             return faults if self._reader.is_attached(src) else None
 
-        local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.cidrs]
-        containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
-        faults_by_container = [faults for faults in await gather(check, containers) if faults is not None]
-        return escalate_if_dns_down_for_all(faults_by_container)
+        local = [
+            TraceEndpoint("", min(endpoint.addresses, key=lambda address: address.version).ip, endpoint)
+            for endpoint in status.endpoints
+            if endpoint.is_local and endpoint.cidrs and not endpoint.is_host
+        ]
+        confs = zip(local, await self._reader.read_resolv_confs(local), strict=True)
+        clients = [client for client, conf in confs if not weave_dns.isdisjoint(conf.servers)]
+        sampled, notes = sample_containers(status.nickname, "the resolver", clients)
+        faults_by_container = [faults for faults in await gather(check, sampled) if faults is not None]
+        return [*escalate_if_dns_down_for_all(faults_by_container), *notes]
 
     async def resolve_external_name(
         self, status: RouterStatus, source: str, name: str, versions: Sequence[int] = (4, 6)
@@ -203,7 +206,7 @@ class NameChecker:
             ]
         else:
             responses = await gather(
-                lambda server: self._reader.run_in_endpoint_netns(
+                lambda server: self._reader.run_dns_probe(
                     src, partial(names.resolve_as_stub_resolver, server, files.resolv_conf, name, src.address.version)
                 ),
                 files.resolv_conf.servers or [DEFAULT_NAMESERVER],
@@ -258,9 +261,7 @@ class NameChecker:
             steps.append(codes.RESOLV_CONF_UNREADABLE.finding(container=src.display_name))
         if not known and "." in name and answer.name.rstrip(".") != name.rstrip("."):
             query = partial(names.query_nameserver, answer.server, [f"{name}."], src.address.version, ABSOLUTE_NAME_S)
-            steps += search_list_findings(
-                src.display_name, answer, await self._reader.run_in_endpoint_netns(src, query)
-            )
+            steps += search_list_findings(src.display_name, answer, await self._reader.run_dns_probe(src, query))
         return steps, [*map(ip_address, answer.addresses)]
 
 

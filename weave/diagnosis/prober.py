@@ -63,7 +63,7 @@ from weave.diagnosis.trace.endpoints import (
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import TracedFlow
 from weave.errors import EnvironmentFailure
-from weave.features.flows.probes import Probe, ProbeLog
+from weave.features.flows.probes import Probe, ProbeLog, any_destination_of
 from weave.model.addresses import IPAddress, ip_network, is_address
 from weave.model.labels import pod_key_of
 from weave.netlink.conntrack import NatEntry
@@ -142,7 +142,14 @@ class ContainerProber:
             )
             attempts = await self._reader.run_in_endpoint_netns(src, job)
             return await self._send_and_capture_probes(
-                attempts, flow, src, watched, hop_devices, padding=padding, detects_proxy=is_beyond_host
+                attempts,
+                flow,
+                src,
+                watched,
+                hop_devices,
+                padding=padding,
+                detects_proxy=is_beyond_host,
+                logged_as=_logged_destination(src, dst),
             )
 
         reverse_path_drops = kernel.read_reverse_path_drop_count() if not dst.is_on_overlay else 0
@@ -350,7 +357,7 @@ class ContainerProber:
                     min(mtu, MAX_PING_PADDING),
                     ping,
                     self._probe_log,
-                    is_from_host=src.is_host,
+                    logged_as=_logged_destination(src, dst),
                     detects_proxy=False,
                 )
             if any(outcome.status == ANSWERED for outcome in outcomes):
@@ -404,7 +411,9 @@ class ContainerProber:
             gateway = None
         job = partial(open_probes, flow.probe_protocol, destination, flow.port, is_load_balanced=False)
         attempts = await self._reader.run_in_endpoint_netns(src, job)
-        sent = await self._send_and_capture_probes(attempts, flow, src, gateway, devices)
+        sent = await self._send_and_capture_probes(
+            attempts, flow, src, gateway, devices, logged_as=any_destination_of(src.container)
+        )
         return sent, [attempt.source_port_or_echo_id for attempt in attempts]
 
     async def probe_from_lan(
@@ -443,6 +452,7 @@ class ContainerProber:
             TraceEndpoint(host, route.source, None),
             None if ingress.is_local else ingress,
             {CapturePoint(HopKind.LAN): ""},
+            logged_as=any_destination_of(None),
             is_reply_filtered=is_overlay,
         )
         if find_dnat_target([outcome.five_tuple for outcome in outcomes]) is not None:
@@ -473,6 +483,7 @@ class ContainerProber:
         watched: TraceEndpoint | None,
         hop_devices: Mapping[CapturePoint, str],
         *,
+        logged_as: str,
         padding: int = 0,
         is_reply_filtered: bool = False,
         detects_proxy: bool = False,
@@ -488,7 +499,6 @@ class ContainerProber:
             attempts[0].destination,
             tuple(attempt.source_port_or_echo_id for attempt in attempts),
         )
-        is_from_host = src.is_host or src.overlay_endpoint is None
         with ExitStack() as stack:
             for attempt in attempts:
                 stack.enter_context(attempt.socket)
@@ -500,7 +510,7 @@ class ContainerProber:
                 padding,
                 flow,
                 self._probe_log,
-                is_from_host=is_from_host,
+                logged_as=logged_as,
                 detects_proxy=detects_proxy,
                 wait_until_lost=partial(self._wait_until_ping_is_lost, probe) if is_plain_ping else trio.sleep_forever,
             )
@@ -627,20 +637,26 @@ def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint 
     return replace(owner, address=egress.address) if egress and owner else None
 
 
+def _logged_destination(src: TraceEndpoint, dst: TraceEndpoint) -> str:
+    """Return the `Probe.destination` for two endpoints. Policy sees a service's or a host's port only after DNAT."""
+    is_between_containers = src.container is not None and dst.is_on_overlay and not dst.is_host
+    return str(dst.address) if is_between_containers else any_destination_of(src.container)
+
+
 async def send_probes(
     attempts: Sequence[ConnectivityProbe],
     padding: int,
     flow: TracedFlow,
     probe_log: ProbeLog,
     *,
-    is_from_host: bool,
+    logged_as: str,
     detects_proxy: bool,
     wait_until_lost: Callable[[], Awaitable[None]] = trio.sleep_forever,
 ) -> list[ProbeOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired.
 
     TPROXY leaves no trace in conntrack. With `detects_proxy`, search this host for the first probe's other socket.
-    If `wait_until_lost` returns, the timeout ends early.
+    If `wait_until_lost` returns, the timeout ends early. `logged_as` is the `Probe.destination`.
     """
 
     timeout_s = LONG_TIMEOUT_S if flow.uses_long_timeout and flow.protocol == "tcp" else TIMEOUT_S
@@ -652,8 +668,7 @@ async def send_probes(
             scope.cancel()
 
     async def send(attempt: ConnectivityProbe, scope: trio.CancelScope) -> ProbeOutcome:
-        destination = "" if is_from_host else str(attempt.destination)
-        logged = Probe(flow.probe_protocol, attempt.source_port_or_echo_id, destination, flow.port)
+        logged = Probe(flow.probe_protocol, attempt.source_port_or_echo_id, logged_as, flow.port)
         probe_log.add(logged, trio.current_time())
         with scope:
             outcome = await attempt.send(padding)

@@ -101,7 +101,7 @@ class DiagnosisService:
         self._secondary_interfaces = secondary_interfaces
         self._probe_log = probe_log
         self._cached_status = status = CachedResult(lambda: parse_status(report()))
-        reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces)
+        reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces, probe_log)
         self._npc_client = policy = NpcClient(
             settings.socket.with_name(NPC_SOCKET_NAME), is_expected=settings.expect_npc
         )

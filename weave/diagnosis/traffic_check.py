@@ -14,6 +14,7 @@ import trio
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.component import ComponentRegistry
+from weave.diagnosis.collectors import MAX_SAMPLE, sample_containers
 from weave.diagnosis.findings.containers import containers_by_ip, spoofing_findings
 from weave.diagnosis.findings.traffic import (
     CONTAINER_DROP_COUNTERS,
@@ -38,9 +39,7 @@ from weave.nft.kernel import host_nftables
 from weave.nft.runner import read_packet_counters
 from weave.system.concurrency import gather
 
-MAX_CONTAINERS = 32
-"""The maximum number of containers per host whose traffic plain `weave check` reads."""
-MAX_HISTORIES = 2 * MAX_CONTAINERS
+MAX_HISTORIES = 2 * MAX_SAMPLE
 RECENT_S = 60.0
 """How long a container counts as forwarding after a check has seen its counter change."""
 
@@ -64,8 +63,9 @@ class TrafficChecker:
             return await self._check_source(status, src, await self._read_connections(src))
 
         local = [row for row in status.endpoints if row.is_local and row.addresses and not row.is_host]
-        sources = [named_endpoint_at(status, row.addresses[0].ip) for row in local[:MAX_CONTAINERS]]
-        groups = await gather(check, [src for src in sources if src.is_local])
+        sampled, notes = sample_containers(status.nickname, "the traffic", local)
+        sources = [named_endpoint_at(status, row.addresses[0].ip) for row in sampled]
+        groups = [*await gather(check, [src for src in sources if src.is_local]), notes]
         sample = CounterSample.of(await trio.to_thread.run_sync(kernel.read_counters), trio.current_time())
         self._host_counters = self._host_counters.with_sample(sample)
         groups.append(drop_counter_findings(status.nickname, HOST_DROP_COUNTERS, sample, self._host_counters.baseline))

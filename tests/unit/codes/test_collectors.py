@@ -11,10 +11,11 @@ from weave.api import codes
 from weave.api.check import CheckReport, finding_to_json
 from weave.api.report import Report
 from weave.controllers.component import CheckInputs, Component
+from weave.diagnosis import collectors
 from weave.diagnosis.collectors import BLOCKED_S, CollectorSupervisor
 from weave.diagnosis.facts import DiskFacts
 from weave.diagnosis.prober import TIMEOUT_S
-from weave.errors import EnvironmentFailure
+from weave.errors import EnvironmentFailure, LocalError
 from weave.nft.foreign.ruleset import FirewallRuleset
 from weave.system.readings import CommandTimeout
 
@@ -50,6 +51,25 @@ def test_unreadable_routes_hide_neither_the_disk_nor_the_containers() -> None:
     host = h2(find_routes=EnvironmentFailure("no reply"), read_disk_facts=DiskFacts("/", 0, is_read_only=False))
     report = run_check("", host, c2(read_listeners=[listener(recv_queue_length=6)]))
     assert list_codes(report) == {"host-not-checked", "disk-full", "server-not-accepting"}
+
+
+@pytest.mark.parametrize(
+    ("error", "is_reported"), [(EnvironmentFailure("permission denied"), True), (LocalError("no such file"), False)]
+)
+def test_a_container_that_cannot_be_read_is_reported_unless_it_has_exited(error: Exception, is_reported: bool) -> None:
+    findings = run_check("", c2(read_interface_state=error))["Findings"]
+    expected = ("doubt", "the network namespace of c2 was not tested: permission denied")
+    assert [(finding["State"], finding["Cause"]) for finding in findings] == [expected] * is_reported
+
+
+def test_a_sample_of_the_containers_is_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collectors, "MAX_SAMPLE", 0)
+    report = run_check("")
+    assert report["Verdict"]["State"] == "ok"
+    assert sorted((finding["Host"], finding["Cause"].partition(" of ")[0]) for finding in report["Findings"]) == [
+        ("h1, h2", "the resolver"),
+        ("h1, h2", "the traffic"),
+    ]
 
 
 def test_a_collector_that_cannot_be_cancelled_delays_no_check_and_is_not_started_again() -> None:

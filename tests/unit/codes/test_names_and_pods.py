@@ -265,6 +265,16 @@ def test_each_upstream_server_gets_one_query(server: str, name: str) -> None:
     query.assert_called_once_with(server, [name], 4)
 
 
+@pytest.mark.parametrize(
+    "verdict", [{"egress": {"allowed": False}}, {"ingress": {"allowed": False}}, None], ids=["client", "server", "busy"]
+)
+def test_an_upstream_server_that_policy_may_deny_gets_no_query(verdict: object) -> None:
+    query = Mock(side_effect=nameserver("192.168.1.20", lookup_error=TIMEOUT))
+    policy = h2(**npc(kernel=verdict).readings)
+    assert run_check("", docker_upstream("192.168.1.20")[0], policy, c2(query_nameserver=query))["Findings"] == []
+    query.assert_not_called()
+
+
 def driver_container(network: str | None, server: str, **response: Any) -> tuple[Change, Change]:
     """Return c2 as a container of a runtime's network, and the response of its nameserver."""
     host = h2(attachment_network=network, find_resolver_files=resolver(server))

@@ -2,10 +2,11 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 import trio
@@ -34,11 +35,14 @@ from weave.diagnosis.findings.names import (
 from weave.diagnosis.gather import kernel, names
 from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.status import parse_status
+from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.policy import NpcClient
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.errors import EnvironmentFailure
+from weave.features.flows.probes import Probe, ProbeLog
 from weave.model.addresses import ip_address
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
+from weave.nft.hooks import PROBE_TTLS
 
 WEAVE_DNS = "10.32.0.1"
 TEXT = """# made by docker
@@ -331,6 +335,22 @@ def test_a_link_local_nameserver_is_queried_with_its_scope_id() -> None:
     assert connect.call_args.args[0][3] == socket.if_nametoindex("lo")
 
 
+async def test_an_unanswered_query_has_the_ttl_of_a_probe_and_is_logged_before_it_is_sent() -> None:
+    log, unused = ProbeLog(), Mock()
+    client: Any = SimpleNamespace(is_host=True, container=None)
+    connected = []
+
+    def connect(sock: socket.socket, _server: object) -> None:
+        logged = [probe for probe, _ in log.list_recent(0, 0)] == [Probe("udp", sock.getsockname()[1], "", 53)]
+        connected.append((logged, sock.getsockopt(socket.IPPROTO_IP, socket.IP_TTL)))
+        raise TimeoutError("timed out")
+
+    reader = KernelStateReader(unused, unused, unused, unused, unused, log)
+    with patch.object(socket.socket, "connect", connect):
+        await reader.run_dns_probe(client, partial(names.query_nameserver, "127.0.0.1", ["db."], 4))
+    assert (connected, len(log.list_recent(0, 0))) == ([(True, PROBE_TTLS[-1])], 1)
+
+
 def test_a_lost_query_is_retransmitted() -> None:
     client, server = socket.socketpair(type=socket.SOCK_DGRAM)
     with client, server, ThreadPoolExecutor() as pool:
@@ -359,8 +379,8 @@ def test_a_nameserver_line_with_crlf_is_noticed(
 
 @pytest.mark.parametrize(("is_attached", "expected"), [(True, [codes.ADDRESS_NOT_TESTED.code]), (False, [])])
 def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expected: list[str], tmp_path: Path) -> None:
-    async def resolv_conf(_: object) -> ResolvConf:
-        return CONF
+    async def read_confs(clients: list[object]) -> list[ResolvConf]:
+        return [CONF] * len(clients)
 
     def netns_path_of(_: object) -> Path:
         raise EnvironmentFailure("the network namespace is unknown")
@@ -368,7 +388,9 @@ def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expect
     reported: Any = network()
     reported["DNS"]["Entries"].append({**reported["DNS"]["Entries"][0], "Hostname": "c1.", "Address": "10.32.0.9"})
     status = parse_status(reported)
-    host: Any = SimpleNamespace(resolv_conf=resolv_conf, netns_path_of=netns_path_of, is_attached=lambda _: is_attached)
+    host: Any = SimpleNamespace(
+        read_resolv_confs=read_confs, netns_path_of=netns_path_of, is_attached=lambda _: is_attached
+    )
     findings = trio.run(NameChecker(host, NpcClient(tmp_path / "npc.sock"), host).check_local_resolvers, status)
     assert [(fault.code, severity_of(fault)) for fault in findings] == [(code, "doubt") for code in expected]
 

@@ -1,16 +1,18 @@
 """Find misconfigurations inside containers that cause packet loss. No I/O."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 
 from weave.api import codes
 from weave.api.findings import Finding, Qualifier
+from weave.api.text.formatting import abbreviate_list
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.api.via import FORWARDER_PREFIX
 from weave.diagnosis.facts import ContainerFacts, ListeningSocket, SpoofedSource
 from weave.diagnosis.status import DnsRecord, RouterStatus
 from weave.model.addresses import IPAddress, IPInterface
 
+MAX_LISTED = 3
 CONFIRMED_ONLY_BY_PROBES = (
     codes.ADDRESS_MISSING,  # gVisor, or a bridge in the container, takes over the address
     codes.IPV6_DISABLED,
@@ -20,6 +22,21 @@ CONFIRMED_ONLY_BY_PROBES = (
     codes.SERVER_NOT_READING,  # the socket may only send
 )
 """The states of a container that need not affect its traffic."""
+
+
+def unread_container_findings(
+    host: str, names: Mapping[str, str], errors: Mapping[str, str], without_netns: Collection[str]
+) -> Iterator[Finding]:
+    """Yield a warning for the containers with an error, and a note for those whose network namespace is unknown."""
+
+    def describe(container_ids: Collection[str], error: str) -> Finding:
+        listed = abbreviate_list(sorted(container_display_name(id_, names) for id_ in container_ids), MAX_LISTED)
+        return codes.ADDRESS_NOT_TESTED.finding(host, target=f"the network namespace of {listed}", error=error)
+
+    if errors:
+        yield describe(errors, errors[min(errors)])
+    if without_netns:
+        yield describe(without_netns, "its path is unknown since a restart of the router").qualified(Qualifier.HARMLESS)
 
 
 def downgrade_unprobed_errors(findings: Iterable[Finding]) -> Iterator[Finding]:
@@ -43,17 +60,18 @@ def container_findings(
     `source` is the source address that the container's kernel selects for a traced packet.
     """
     for container in containers:
-        yield from _interface_findings(host, container, mtu, is_guarded=is_guarded)
+        findings = [*_interface_findings(host, container, mtu, is_guarded=is_guarded)]
         assigned = {address.ip for address in container.addresses}
         for address in sorted(container.interface_state.addresses, key=str) if is_guarded else ():
             if address.ip not in assigned:
                 finding = _unassigned_address_finding(host, container, address, owners.get(str(address.ip), ""))
-                yield finding.qualified_if(address.ip == source, Qualifier.BLOCKS_PATH)
-        yield from (
+                findings.append(finding.qualified_if(address.ip == source, Qualifier.BLOCKS_PATH))
+        findings += (
             stuck_recv_queue_finding(host, container.display_name, listener)
             for listener in container.interface_state.listeners_with_stuck_queue
             if listener.is_non_loopback_server
         )
+        yield from (finding.affecting(container.container_id) for finding in findings)
 
 
 def containers_by_ip(status: RouterStatus) -> dict[str, str]:

@@ -1,12 +1,11 @@
 """Read all interfaces of the attached containers, and the addresses of the host."""
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 
 from weave.api.control import ContainerAttachment
 from weave.diagnosis.gather.kernel import read_links
-from weave.errors import WeaveError
+from weave.errors import LocalError, WeaveError
 from weave.model.addresses import IPInterface
 from weave.net.host import inspection
 from weave.net.host.namespace import namespace
@@ -17,23 +16,30 @@ from weave.system.netns import run_on_new_thread, setns_and_run
 
 def scan_containers[T](
     attachments: Iterable[ContainerAttachment], read: Callable[[ContainerAttachment], T]
-) -> list[tuple[ContainerAttachment, T]]:
-    """Call `read` in the network namespace of each attachment, on one new thread. Skip containers that exit."""
+) -> tuple[list[tuple[ContainerAttachment, T]], dict[str, str]]:
+    """Call `read` in each known network namespace, on a new thread. Return the results, and errors by container."""
+    results, errors = [], {}
 
-    def scan() -> list[tuple[ContainerAttachment, T]]:
-        results = []
+    def scan() -> None:
         for attachment in attachments:
-            if attachment.netns is not None:
-                with suppress(WeaveError), namespace(attachment.netns) as descriptor:
+            if attachment.netns is None:
+                continue
+            try:
+                with namespace(attachment.netns) as descriptor:
                     results.append((attachment, setns_and_run(descriptor, partial(read, attachment))))
-        return results
+            except LocalError:  # the container has exited
+                continue
+            except WeaveError as exc:
+                errors[attachment.container] = str(exc)
 
-    return run_on_new_thread(scan)
+    run_on_new_thread(scan)
+    return results, errors
 
 
 def read_links_by_container(attachments: Iterable[ContainerAttachment]) -> dict[str, Sequence[NetworkDevice]]:
     """Return all interfaces of each container."""
-    return {attachment.container: links for attachment, links in scan_containers(attachments, lambda _: read_links())}
+    scanned, _ = scan_containers(attachments, lambda _: read_links())  # the check of the host reports the errors
+    return {attachment.container: links for attachment, links in scanned}
 
 
 def read_host_addresses() -> list[IPInterface]:

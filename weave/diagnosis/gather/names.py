@@ -5,7 +5,7 @@ import os
 import socket
 import stat
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +20,7 @@ from weave.diagnosis.findings.names import (
     parse_hosts_file,
     parse_resolv_conf,
 )
+from weave.diagnosis.gather.probes import set_probe_ttl
 from weave.model.addresses import IPAddress, ip_address
 from weave.nft.hooks import ADMISSION, DNS_DENIED_SETS
 from weave.nft.kernel import host_nftables
@@ -42,6 +43,9 @@ HOSTS_FILE = Path("/etc/hosts")
 RESOLVED_DIRECTORY = Path("/run/systemd/resolve")
 """The runtime directory of systemd-resolved, with the socket for nss-resolve(8)."""
 _RCODES = {2: "SERVFAIL", 3: "NXDOMAIN", 5: "REFUSED"}
+
+OnBound = Callable[[str, int], None]
+"""Receives the protocol and the source port of a query, before its first packet."""
 
 
 def find_resolver_files(namespace: Path, names: Sequence[str]) -> ResolverFiles | None:
@@ -80,7 +84,13 @@ def _read_pids_by_netns() -> dict[int, list[int]]:
 
 
 def query_nameserver(
-    server: str, names: Sequence[str], version: int, timeout_s: float = TIMEOUT_S, options: Collection[str] = ()
+    server: str,
+    names: Sequence[str],
+    version: int,
+    timeout_s: float = TIMEOUT_S,
+    options: Collection[str] = (),
+    *,
+    on_bound: OnBound | None = None,
 ) -> DnsResponse:
     """Resolve a name with one nameserver, from the network namespace of the calling thread.
 
@@ -88,7 +98,7 @@ def query_nameserver(
     """
     kind = socket.SOCK_STREAM if "use-vc" in options else socket.SOCK_DGRAM
     try:
-        with _connect_to_nameserver(server, kind, timeout_s) as sock:
+        with _connect_to_nameserver(server, kind, timeout_s, on_bound) as sock:
             if kind == socket.SOCK_STREAM:  # the server may need as long for its answer as over UDP
                 sock.settimeout(TIMEOUT_S)
             return query_search_list(server, sock, names, version, uses_edns="edns0" in options)
@@ -99,19 +109,29 @@ def query_nameserver(
 
 
 @contextmanager
-def _connect_to_nameserver(server: str, kind: socket.SocketKind, timeout_s: float) -> Iterator[socket.socket]:
+def _connect_to_nameserver(
+    server: str, kind: socket.SocketKind, timeout_s: float, on_bound: OnBound | None = None
+) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, kind) as sock:
         sock.settimeout(timeout_s)
+        if on_bound is not None:
+            set_probe_ttl(sock)
+            sock.bind(("", 0))
+            on_bound("tcp" if kind == socket.SOCK_STREAM else "udp", sock.getsockname()[1])
         # `connect` ignores the zone in an address such as fe80::1%eth0, unless it gets the scope ID.
         sock.connect(socket.getaddrinfo(server, 53, sock.family, kind, flags=socket.AI_NUMERICHOST)[0][4])
         yield sock
 
 
-def resolve_as_stub_resolver(server: str, conf: ResolvConf, name: str, version: int) -> DnsResponse:
+def resolve_as_stub_resolver(
+    server: str, conf: ResolvConf, name: str, version: int, *, on_bound: OnBound
+) -> DnsResponse:
     """Resolve a name with one nameserver as a stub resolver does: repeat a truncated query over TCP."""
-    response = query_nameserver(server, expand_search_list(conf, name), version, options=conf.options)
+    response = query_nameserver(
+        server, expand_search_list(conf, name), version, options=conf.options, on_bound=on_bound
+    )
     if response.is_truncated:
-        response = query_nameserver(server, [response.name], version, TCP_FALLBACK_S, {"use-vc"})
+        response = query_nameserver(server, [response.name], version, TCP_FALLBACK_S, {"use-vc"}, on_bound=on_bound)
     elif "use-vc" not in conf.options:
         return response
     return replace(response, uses_tcp=True)

@@ -48,7 +48,7 @@ from weave.diagnosis.trace.messages import decode_address
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import EnvironmentFailure
-from weave.features.flows.probes import ProbeLog
+from weave.features.flows.probes import ProbeLog, any_destination_of
 from weave.model.addresses import IPAddress, join_host_port
 from weave.model.names import PeerName
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
@@ -339,4 +339,4 @@ async def _send_from_host(
             probes.append(open_probe_at_port(protocol, address, port, source_port))
             stack.enter_context(probes[-1].socket)
         flow = TracedFlow(protocol, port, uses_long_timeout=len(probes) > 1)
-        return await send_probes(probes, 0, flow, probe_log, is_from_host=True, detects_proxy=False)
+        return await send_probes(probes, 0, flow, probe_log, logged_as=any_destination_of(None), detects_proxy=False)

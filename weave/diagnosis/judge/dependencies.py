@@ -202,10 +202,9 @@ def _is_repeated_by(finding: Finding, connection: _FailedConnection) -> bool:
     dependency, error, _ = connection
     if (finding.code, finding.host, finding.other_host) != (error.code, error.host, error.other_host):
         return False
-    endpoints = (
-        dependency.server_ids if error.has_code(*SERVER_FAULTS) else {dependency.client_id, *dependency.server_ids}
-    )
-    return not finding.container_ids or not finding.container_ids.isdisjoint(error.container_ids or endpoints)
+    clients = () if error.has_code(*SERVER_FAULTS) else (dependency.client_id,)
+    suspects = error.container_ids or dependency.server_ids.union(clients)
+    return not finding.container_ids or not finding.container_ids.isdisjoint(suspects)
 
 
 def _explain(symptom: Finding, error: Finding, *, is_starting: bool = False) -> Finding:

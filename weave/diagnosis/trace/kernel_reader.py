@@ -25,8 +25,12 @@ from weave.diagnosis.facts import (
     TcAndXfrmState,
     nsenter_prefix,
 )
-from weave.diagnosis.findings.containers import container_display_name, dns_names_by_container
-from weave.diagnosis.findings.names import ResolvConf
+from weave.diagnosis.findings.containers import (
+    container_display_name,
+    dns_names_by_container,
+    unread_container_findings,
+)
+from weave.diagnosis.findings.names import DnsResponse, ResolvConf
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.gather.interfaces import scan_containers
 from weave.diagnosis.gather.names import find_resolver_files
@@ -37,8 +41,10 @@ from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, link_to_host_of, underlay_ip_of
 from weave.diagnosis.trace.path import PathKernelState, TracedFlow
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.features.flows.probes import Probe, ProbeLog, any_destination_of
 from weave.model.addresses import IPAddress
 from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.protocols import DNS_PORT
 from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 from weave.system.concurrency import gather
@@ -66,7 +72,9 @@ class KernelStateReader:
         containers: AttachmentManager,
         status: Callable[[], RouterStatus],
         foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
+        probe_log: ProbeLog,
     ) -> None:
+        self._probe_log = probe_log
         self._settings = settings
         self._datapath = datapath
         self._attachment_manager = containers
@@ -187,6 +195,23 @@ class KernelStateReader:
         with namespace(self.netns_path_of(endpoint)) as descriptor:
             return await run_in_netns_async(descriptor, lambda _: job())
 
+    async def run_dns_probe(self, client: TraceEndpoint, query: Callable[..., DnsResponse]) -> DnsResponse:
+        """Run a query of `gather.names` in an endpoint's network namespace. A denial of it counts as a probe."""
+        probes: list[Probe] = []
+        token = trio.lowlevel.current_trio_token()
+
+        def log_probe(protocol: str, source_port: int) -> None:
+            probes.append(Probe(protocol, source_port, any_destination_of(client.container), DNS_PORT))
+            self._probe_log.add(probes[-1], trio.current_time())
+
+        def on_bound(protocol: str, source_port: int) -> None:
+            trio.from_thread.run_sync(log_probe, protocol, source_port, trio_token=token)
+
+        response = await self.run_in_endpoint_netns(client, partial(query, on_bound=on_bound))
+        for probe in () if response.is_unresponsive else probes:
+            self._probe_log.discard(probe)
+        return response
+
     async def resolv_conf(self, endpoint: TraceEndpoint) -> ResolvConf:
         """Return the resolver settings of a local container; they are empty if they cannot be read."""
         [conf] = await self.read_resolv_confs([endpoint])
@@ -203,18 +228,20 @@ class KernelStateReader:
 
         return await trio.to_thread.run_sync(lambda: [*map(read, endpoints)])
 
-    async def read_all_container_facts(self) -> list[ContainerFacts]:
-        """Return the state of the containers of this host whose network namespaces are known."""
+    async def read_all_container_facts(self) -> tuple[list[ContainerFacts], list[Finding]]:
+        """Return the state of the containers of this host, and the findings about those that could not be read."""
         names = dns_names_by_container(self._get_status(), self._get_status().peer_name)
         attachments = self._attachment_manager.attachments()
-        scanned = await trio.to_thread.run_sync(scan_containers, attachments, _read_interface_and_sockets)
+        scanned, errors = await trio.to_thread.run_sync(scan_containers, attachments, _read_interface_and_sockets)
         inspected = [(attachment, state) for attachment, state in scanned if state is not None]
         confirmed = await gather(lambda pair: _confirm_stuck_listeners(*pair), inspected)
         mtus = kernel.device_mtus()
-        return [
+        facts = [
             self._build_container_facts(attachment, container_display_name(attachment.container, names), inside, mtus)
             for (attachment, _), inside in zip(inspected, confirmed, strict=True)
         ]
+        unknown = {attachment.container for attachment in attachments if attachment.netns is None}
+        return facts, [*unread_container_findings(self._get_status().nickname, names, errors, unknown)]
 
     def _build_container_facts(
         self, attachment: ContainerAttachment, display_name: str, inside: InterfaceState, mtus: Mapping[str, int]

@@ -97,9 +97,12 @@ class NpcClient:
         client, server = pairs[0]
         return codes.POLICY_BLOCKS_DNS.finding(client=client, server=server, policies=policies)
 
-    async def denies_egress(self, source: IPAddress, destination: IPAddress, protocol: str, port: int) -> bool:
-        """Return whether an egress policy is known to deny a connection."""
-        return _deny_reason(await self._query_verdict(source, destination, protocol, port) or {}, "egress") is not None
+    async def may_deny(self, source: IPAddress, destination: IPAddress, protocol: str, port: int) -> bool:
+        """Return whether a policy of this host denies a connection, or weave-npc has rules but gives no verdict."""
+        verdict = await self._query_verdict(source, destination, protocol, port)
+        if verdict is None:
+            return await trio.to_thread.run_sync(_has_policy_rules)
+        return any(_deny_reason(verdict, direction) is not None for direction in ("egress", "ingress"))
 
     async def has_rules_but_is_stopped(self) -> bool:
         """Return whether weave-npc's rules are loaded although weave-npc has exited or is suspended."""

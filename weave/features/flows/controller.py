@@ -107,7 +107,7 @@ class FlowController:
         flows += (flow for host_flows, *_ in answers.values() for flow in host_flows)
         probes[self._nickname] = self.probe_log.list_recent(trio.current_time(), query.since_s)
         merged = merge_flows(
-            mark_probes(flows, probes, self._resolve_services),
+            mark_probes(flows, probes),
             missing,
             sum(more for _, more, *_ in answers.values()),
             [*requests, *(row for *_, host_requests in answers.values() for row in host_requests)],

@@ -11,7 +11,7 @@
               "x": optional: the flows whose quota owner has lost other flows [index into "f", ...]
               "d": optional: the names that clients have resolved to servers [[index into "f", [name, ...]], ...]
               "t": optional: for how long the workloads have been recorded [[container, seconds], ...]
-              "p": optional: unanswered probes that this router has sent [[protocol, probe id, destination or empty,
+              "p": optional: unanswered probes that this router has sent [[protocol, probe id, `Probe.destination`,
                    port, tenths of a second ago], ...]; the list is complete from its oldest entry on
 
 In a flow, the client and the server are indexes into the list "e". Unknown keys are skipped.

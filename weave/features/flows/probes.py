@@ -3,17 +3,18 @@
 Any container can send with the TTL of a probe, so that TTL proves nothing. It only makes weave-npc report the denial
 separately, with the probe id: the source port, or the identifier of an echo request. The denial counts as a probe
 if a router confirms that it has sent that probe at that time, or if the client's router cannot refute that, because it
-does not answer or its log starts later. All others stay ordinary denials, as do DNS queries and the probes that a
-container sends to a published port or a Kubernetes Service.
+does not answer or its log starts later. All others stay ordinary denials.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
+from weave.api.findings import ContainerRef
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.text.hosts import EXPOSE
+from weave.api.text.ids import SHORT_CHARACTERS
 
 MAX_PROBES = 500
 """The number of probes that a router reports, in about a quarter of a mesh message."""
@@ -21,6 +22,8 @@ MAX_LOGGED_PROBES = 4 * MAX_PROBES
 """The log also has the probes that still wait for their reply."""
 MAX_AGE_DIFFERENCE_S = 8.0
 """A probe is retransmitted for up to 3.5 s, and the hosts reply to a query within 3 s."""
+_SENT_BY = "from "
+"""Precedes the end of the sender's ID. The IDs of named network namespaces begin alike."""
 
 
 class Probe(NamedTuple):
@@ -29,8 +32,13 @@ class Probe(NamedTuple):
     protocol: str
     probe_id: int
     destination: str
-    """Empty for a probe from a host, which no container can observe, and which a DNAT rule may send anywhere."""
+    """A container's IP, or else the result of `any_destination_of`."""
     port: int
+
+
+def any_destination_of(sender: ContainerRef | None) -> str:
+    """Return `Probe.destination` for a probe that DNAT may send anywhere. Without `sender`, the host sends it."""
+    return "" if sender is None else _SENT_BY + sender.container_id[-SHORT_CHARACTERS:]
 
 
 AgedProbe = tuple[Probe, float]
@@ -62,11 +70,7 @@ class ProbeLog:
         return aged[:1] + [(probe, age_s) for probe, age_s in aged[1:] if age_s <= since_s + MAX_AGE_DIFFERENCE_S]
 
 
-def mark_probes(
-    flows: Iterable[FlowReport],
-    probes_by_host: Mapping[str, Sequence[AgedProbe]],
-    resolve_services: Callable[[FlowQuery], FlowQuery],
-) -> list[FlowReport]:
+def mark_probes(flows: Iterable[FlowReport], probes_by_host: Mapping[str, Sequence[AgedProbe]]) -> list[FlowReport]:
     """Replace each `ProbeID` by `Probe` unless the logs refute the claim. Then merge the denials that are alike."""
     probes_by_id: dict[tuple[str, int], list[AgedProbe]] = defaultdict(list)
     logged_s = {host: max(age_s for _, age_s in probes) for host, probes in probes_by_host.items() if probes}
@@ -82,7 +86,7 @@ def mark_probes(
         host = flow["From"]["NickName"]
         is_before_log = "ProbeID" in flow and host != "" and flow["SecondsAgo"] > logged_s.get(host, -1)
         candidates = probes_by_id[flow["Protocol"].removesuffix("v6"), flow.pop("ProbeID", -1)]
-        if is_before_log or any(_is_denial_of(flow, probe, age_s, resolve_services) for probe, age_s in candidates):
+        if is_before_log or any(_is_denial_of(flow, probe, age_s) for probe, age_s in candidates):
             flow["Probe"] = True
         endpoints = (*flow["From"].values(), *flow["To"].values())
         key = (*endpoints, flow["Protocol"], flow["Port"], flow["Policy"], flow["Host"], "Probe" in flow)
@@ -91,13 +95,12 @@ def mark_probes(
     return [*allowed, *denials.values()]
 
 
-def _is_denial_of(
-    flow: FlowReport, probe: Probe, age_s: float, resolve_services: Callable[[FlowQuery], FlowQuery]
-) -> bool:
+def _is_denial_of(flow: FlowReport, probe: Probe, age_s: float) -> bool:
     if abs(flow["SecondsAgo"] - age_s) > MAX_AGE_DIFFERENCE_S:
         return False
-    if not probe.destination:
-        return flow["From"]["ContainerID"] in ("", EXPOSE)
+    if not probe.destination or probe.destination.startswith(_SENT_BY):
+        client = flow["From"]["ContainerID"]  # a host masquerades the probes to a published port
+        return client in ("", EXPOSE) or probe.destination == _SENT_BY + client[-SHORT_CHARACTERS:]
     # A container can observe the probes that are sent from its namespace, and reuse their ids for other servers.
     port = f"{probe.protocol}/{probe.port}" if probe.protocol in ("tcp", "udp") and probe.port else ""
-    return resolve_services(FlowQuery(destination=probe.destination, port=port)).matches(flow)
+    return FlowQuery(destination=probe.destination, port=port).matches(flow)

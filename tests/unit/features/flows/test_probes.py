@@ -1,15 +1,14 @@
 """A denial counts as a probe of `weave check` unless the log of the client's router refutes that."""
 
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
+from weave.api.findings import ContainerRef
 from weave.api.flows import merge_flows
 from weave.api.text.flows import render_flows
-from weave.features.flows.aggregation import resolve_services
 from weave.features.flows.probe_store import StoredProbeLog
 from weave.features.flows.probes import (
     LOG_START,
@@ -18,14 +17,15 @@ from weave.features.flows.probes import (
     AgedProbe,
     Probe,
     ProbeLog,
+    any_destination_of,
     mark_probes,
 )
 
 WEB = {"Name": "web", "Address": "10.32.0.1", "NickName": "h1", "ContainerID": "c1"}
 DB = {"Name": "db", "Address": "10.40.0.1", "NickName": "h2", "ContainerID": "c2"}
 LAN_HOST = {"Name": "192.0.2.1", "Address": "192.0.2.1", "NickName": "", "ContainerID": ""}
-SERVICE: Any = {"Name": "sql", "Addresses": ["10.32.0.77"], "Ports": ["80:5432/tcp"], "Of": "db", "Backends": [DB]}
 SENT = Probe("tcp", 40_000, DB["Address"], 5432)
+BEFORE_DNAT = Probe("tcp", 40_000, any_destination_of(ContainerRef("c1", "web")), 8080)
 FROM_HOST = Probe("tcp", 40_000, "", 8080)
 
 
@@ -36,14 +36,15 @@ def denial(**changes: object) -> Any:
 
 def mark(flows: list[Any], *probes: AgedProbe, logged_s: float | None = 1000) -> list[Any]:
     logs = {} if logged_s is None else {"h1": [(LOG_START, logged_s), *probes]}
-    return mark_probes(flows, logs, partial(resolve_services, services=[SERVICE], domain="weave.local"))
+    return mark_probes(flows, logs)
 
 
 @pytest.mark.parametrize(
     ("changes", "probe"),
     [
         ({}, SENT),
-        ({}, Probe("tcp", 40_000, "10.32.0.77", 80)),
+        ({}, BEFORE_DNAT),
+        ({"From": LAN_HOST}, BEFORE_DNAT),
         ({"From": LAN_HOST}, FROM_HOST),
         ({"Protocol": "icmpv6", "Port": 0}, Probe("icmp", 40_000, DB["Address"], 0)),
     ],
@@ -60,6 +61,7 @@ def test_a_confirmed_probe_is_marked(changes: dict[str, object], probe: Probe) -
         (SENT._replace(port=22), 11),
         (SENT._replace(destination="10.40.0.2"), 11),
         (FROM_HOST, 11),
+        (BEFORE_DNAT._replace(destination=any_destination_of(ContainerRef("c3", "other"))), 11),
         (SENT, 60),
     ],
 )
