@@ -60,6 +60,7 @@ def test_a_backend_needs_no_label() -> None:
     ("definition", "reason"),
     [
         (service("rows:/data"), "it has a writable mount at /data"),
+        (service("rows:/data", **START_FIRST), "it has a writable mount at /data"),
         (service(image="store", **START_FIRST), "it has an anonymous volume"),
         (service(ports=[{"target": 80}], **START_FIRST), "it publishes a port"),
         (service(container_name="web"), "it has a container_name"),
@@ -78,10 +79,6 @@ def test_the_plan_says_why_a_service_stops_first(definition: dict, reason: str) 
 def test_replicas_that_stop_first_are_drained() -> None:
     updates = plan_updates(build_release(web=service("rows:/data", **SITE)), hosts="ab")
     assert [update.method for update in updates] == [Method.DRAIN_FIRST] * 2
-
-
-def test_a_writable_mount_yields_to_an_explicit_order() -> None:
-    assert plan_updates(build_release(web=service("rows:/data", **SITE, **START_FIRST)))[0].method is Method.START_FIRST
 
 
 def test_a_router_of_3_1_0_leaves_the_update_to_compose() -> None:

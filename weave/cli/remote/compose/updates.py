@@ -176,7 +176,7 @@ def _list_reasons_to_stop_first(name: str, release: Release, state: HostState, o
         yield "it has an anonymous volume"
     targets = {place.target for place in places.list_desired(release, name, state)}
     targets.update(target for container in state.containers_of(name) for target in container.data)
-    if targets and order != "start-first":
+    if targets:  # also with `start-first`, which Compose ignores: a lock by PID, as in PostgreSQL, would not hold
         yield f"it has a writable mount at {min(targets)}"
     yield from _list_network_limits(name, release, state)
     if not any(container.is_working for container in state.containers_of(name)):
