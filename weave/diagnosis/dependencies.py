@@ -38,6 +38,7 @@ from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, find_matching_endpoints
 from weave.diagnosis.trace.path import parse_flow
 from weave.errors import WeaveError
+from weave.model.runtime_containers import Unready
 from weave.system.concurrency import gather
 
 DEADLINE_S = 27.0
@@ -106,11 +107,13 @@ async def observe_dependencies(
             return dependency(unprobed(findings=await network.find_absent_containers(server.name) or gone))
         if not client.source:
             return dependency(unprobed(findings=[denial_finding(server)] if server.is_denied else []))
+        readiness = await startup.read_readiness(endpoints[0].address) if endpoints else Readiness()
+        hidden = unready_server_findings(server, host, readiness.unready) if len(server_ids) == 1 else []
+        if hidden and readiness.unready is Unready.PAUSED:  # a probe would only show the symptom, a hung server
+            return dependency(unprobed(findings=hidden))
         destination = server.address if server.is_external else server.name
         flow = replace(parse_flow(server.port), should_repair_datapath=False)
         connection = await connections.observe_connection(client.source, destination, flow)
-        readiness = await startup.read_readiness(endpoints[0].address) if endpoints else Readiness()
-        hidden = unready_server_findings(server, host, readiness.unready) if len(server_ids) == 1 else []
         if not client.proxy_host:
             hidden += moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints})
         return dependency(connection, findings=hidden, is_starting=readiness.is_starting)

@@ -50,6 +50,7 @@ class Inspection:
     pid: int = 0
     """0 if the container has no process."""
     exit_code: int = 0
+    was_oom_killed: bool = False
     start_error: str = ""
     restart_count: int = 0
     has_restart_policy: bool = False
@@ -204,6 +205,7 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
         health_status=str((state.get("Health") or {}).get("Status") or ""),
         pid=int(state.get("Pid") or 0),
         exit_code=int(state.get("ExitCode") or 0),
+        was_oom_killed=state.get("OOMKilled") is True,
         start_error=str(state.get("Error") or ""),
         restart_count=int(description.get("RestartCount") or 0),
         has_restart_policy=((host_config.get("RestartPolicy") or {}).get("Name") or "no") != "no",

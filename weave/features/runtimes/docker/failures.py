@@ -44,6 +44,7 @@ DATA_ROOT_REMEDY = "let all users traverse its parent directories (`chmod o+x`),
 COMMAND_FAILED = (126, 127)
 """The exit codes of a container whose command cannot be executed, which is no fault of its network."""
 RECREATE_REMEDY = "correct that error and recreate the container, because Docker has removed its network"
+OOM_REMEDY = "raise its memory limit, or free memory on its host"
 REDEPLOY_REMEDY = "run `weave compose up`; if the project should not run, run `weave compose down`"
 REFUSAL_BY_METHOD = {
     "IpamDriver.RequestPool": codes.DOCKER_NETWORK_REFUSED,
@@ -212,7 +213,7 @@ class DockerFailures:
     ) -> Finding | None:
         """Return why a container does not run, unless nothing needs it, or the operator has stopped it."""
         if container.state == "restarting":
-            return _failure_finding(container, f"has crashed: {container.status}").qualified(Qualifier.RESTARTING)
+            return _crash_finding(container).qualified(Qualifier.RESTARTING)
         lost = self._list_lost_networks(container, names_by_id)
         networks = container.network_names.intersection(names_by_id.values()).union(lost)
         if not (networks or desired.should_run(container) or container.inspection is NOT_INSPECTED):
@@ -248,7 +249,7 @@ class DockerFailures:
             return _failure_finding(container, "has never started") if is_overdue else None
         has_failed = container.state == "exited" and inspection.exit_code
         if has_failed and await self._has_exited_by_itself(container.container_id):
-            return _failure_finding(container, f"has crashed: {container.status}")
+            return _crash_finding(container)
         return None
 
     async def _has_exited_by_itself(self, container_id: str) -> bool:
@@ -260,6 +261,12 @@ def _failure_finding(container: DockerContainer, failure: str) -> Finding:
     """Return a finding that says how a container has failed, unlike that for a container that may just be stopped."""
     finding = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=container.name, status=container.status)
     return replace(finding, cause=f"the container {container.name} {failure}", container=_reference_to(container))
+
+
+def _crash_finding(container: DockerContainer) -> Finding:
+    if container.inspection.was_oom_killed:
+        return replace(_failure_finding(container, f"was OOM-killed: {container.status}"), remedy=OOM_REMEDY)
+    return _failure_finding(container, f"has crashed: {container.status}")
 
 
 def _removal_finding(workload: str, count: int, scale: int) -> Finding:

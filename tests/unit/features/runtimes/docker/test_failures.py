@@ -73,6 +73,13 @@ async def test_a_restart_loop_is_an_error() -> None:
     assert_replayed("container-not-running", BROKEN, findings)
 
 
+async def test_an_oom_kill_is_named(tmp_path: Path) -> None:
+    daemon = docker("on-failure", Status="Exited (137) 3 s ago", State={"ExitCode": 137, "OOMKilled": True})
+    store_config(daemon, tmp_path, was_stopped=False)
+    [finding] = await failures_of(daemon, {}).list_findings()
+    assert "web was OOM-killed: Exited (137) 3 s ago; raise its memory limit" in finding.text
+
+
 async def test_a_job_that_exits_with_0_is_well() -> None:
     daemon = docker("always", state="restarting", Status="Restarting (0) 3 s ago")
     assert await failures_of(daemon, {}).list_findings() == []
