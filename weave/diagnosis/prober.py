@@ -658,9 +658,8 @@ async def send_probes(
     TPROXY leaves no trace in conntrack. With `detects_proxy`, search this host for the first probe's other socket.
     If `wait_until_lost` returns, the timeout ends early. `logged_as` is the `Probe.destination`.
     """
-
     timeout_s = LONG_TIMEOUT_S if flow.uses_long_timeout and flow.protocol == "tcp" else TIMEOUT_S
-    scopes = [trio.move_on_after(timeout_s) for _ in attempts]
+    scopes = [trio.CancelScope(relative_deadline=timeout_s) for _ in attempts]
 
     async def end_timeouts() -> None:
         await wait_until_lost()
