@@ -386,11 +386,14 @@ def test_the_short_help_has_the_commands_of_the_first_week_and_fits_a_screen(run
     assert len(lines) <= 24
 
 
-@pytest.mark.parametrize("name", ["status", "check"])
-def test_a_machine_without_a_router_points_to_a_host(name: str, run: Run, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [("status", "`ssh -t HOST sudo weave status`"), ("check", "run this command on a host through `ssh -t HOST sudo`")],
+)
+def test_a_machine_without_a_router_points_to_a_host(name: str, advice: str, run: Run, tmp_path: Path) -> None:
     result = run("--socket", str(tmp_path / "missing.sock"), name)
     assert result.exit_code == 1
-    assert f"`ssh -t HOST sudo weave {name}`" in result.output
+    assert advice in result.output
 
 
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "router"])

@@ -26,7 +26,7 @@ COMPOSED = [
     path
     for pattern in ("examples/*/compose.yaml", "tests/lab/runtimes/applications/*.yaml")
     for path in sorted(ROOT.glob(pattern))
-    if "network_mode" not in path.read_text(encoding="utf-8")
+    if path.parent.name not in ("containers", "proxy")  # the router and the proxy are no applications
 ]
 
 
