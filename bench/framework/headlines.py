@@ -58,6 +58,8 @@ SUMMARIES = {"headlines": _README}
 SELECTED_ROWS = {
     "docker-peers": "(TCP stream|TCP round|`docker run` until|starting|`kill -9` .* client's|PSS|idle)[^÷]*$",
     "compose": "the four commands",
+    "interfaces": "(?!largest)",
+    "deploy": ".*: (bytes|until|all of)|requests lost in|the command|the slowest|replacing|moving [^÷]*$",
     "sleeve": "TCP throughput|CPU time of both",
     "sleeve-loss": ".* ÷ underlay",
     "sleeve-small": ".* ÷ the better",
