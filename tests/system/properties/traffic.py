@@ -148,7 +148,7 @@ async def _serve_http(listener: socket.socket) -> None:
     loop = asyncio.get_running_loop()
 
     async def respond(connection: socket.socket, client: str) -> None:
-        with connection, suppress(OSError):  # the client has timed out
+        with suppress(OSError):  # the client has timed out
             async with asyncio.timeout(ANSWER_DEADLINE_S):
                 await loop.sock_recv(connection, MAX_MESSAGE_BYTES)
             body = client.removeprefix("::ffff:")
@@ -156,11 +156,20 @@ async def _serve_http(listener: socket.socket) -> None:
                 f"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
             )
 
+    def accept() -> None:
+        """Accept without an await, because a cancellation there would lose the socket."""
+        with suppress(BlockingIOError, ConnectionAbortedError):
+            connection, (client, *_) = listener.accept()
+            connection.setblocking(False)
+            group.create_task(respond(connection, client)).add_done_callback(lambda _: connection.close())
+
     with listener:
         async with asyncio.TaskGroup() as group:
-            while True:
-                connection, (client, *_) = await loop.sock_accept(listener)
-                group.create_task(respond(connection, client))
+            loop.add_reader(listener, accept)
+            try:
+                await loop.create_future()
+            finally:
+                loop.remove_reader(listener)
 
 
 async def _serve_echo(sock: socket.socket) -> None:
