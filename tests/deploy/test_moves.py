@@ -113,19 +113,20 @@ def test_postgresql_moves_and_returns_with_all_its_rows_while_its_client_runs(la
         place(lab, host, "postgres", database, client=IDLE | {"volumes": SYSTEM})
         print(lab.run("up", *options))
 
-    def query(sql: str) -> str:
-        psql = '/usr/lib/postgresql/*/bin/psql -h postgres -U shop -Atqc "$0" postgres'
-        return docker.run("exec", f"{PROJECT}-client-1", "sh", "-c", psql, sql)
+    def query(sql: str, server: str = "postgres") -> str:
+        psql = '/usr/lib/postgresql/*/bin/psql -h "$1" -U shop -Atqc "$0" postgres'
+        return docker.run("exec", f"{PROJECT}-client-1", "sh", "-c", psql, sql, server)
 
     summary = "SELECT count(*), md5(string_agg(text, '' ORDER BY id)) FROM orders"
     deploy("h1")
     client = docker.run("inspect", "--format={{.State.StartedAt}}", f"{PROJECT}-client-1")
     query("CREATE TABLE orders AS SELECT id, md5(random()::text) AS text FROM generate_series(1, 100000) id")
+    cached_ip = query("SELECT host(inet_server_addr())")
     for host, count in (("h2", 90000), ("h1", 80000)):
         rows = query(f"DELETE FROM orders WHERE id > {count}; {summary}")
         assert rows.startswith(f"{count}|")
         deploy(host, "--move-data", "postgres")
-        assert (list_hosts(lab, "postgres", "--all"), query(summary)) == ([host], rows)
+        assert (list_hosts(lab, "postgres", "--all"), query(summary), query(summary, cached_ip)) == ([host], rows, rows)
     assert docker.run("inspect", "--format={{.State.StartedAt}}", f"{PROJECT}-client-1") == client
 
 

@@ -91,6 +91,18 @@ def test_updates_and_a_rollback_lose_no_request(operator: Operator) -> None:
     assert_one_serving_copy(operator)
 
 
+def test_a_service_keeps_its_ip_and_its_requests_when_it_changes_hosts(operator: Operator) -> None:
+    first = deploy(operator)
+    with send_load(operator.hosts.docker["h1"], *PATHS) as load:
+        load.wait_for_version(first)
+        on_h1, on_both = {"h2": [], "h1": ["web", "client"]}, {"h2": ["web"], "h1": ["web", "client"]}
+        for placement in (on_h1, on_both, PLACEMENT):
+            assert not count_lost(load.wait_for_version(deploy(operator, placement)))
+        operator.hosts.docker["h2"].run("restart", "shop-web-1")
+        load.wait_for_version(deploy(operator))
+    assert_one_serving_copy(operator)
+
+
 def test_a_request_from_before_the_update_is_answered(operator: Operator) -> None:
     old = deploy(operator, stop_grace_period="60s")
     wget = ["exec", "shop-client-1", "wget", "-qO-", "http://web/20"]

@@ -348,6 +348,8 @@ class FeatureRows(TypedDict, total=False):
     """The IP of Docker's bridge, if the router serves DNS there for the containers of Weave Net."""
     Replacements: list[ReplacementReport]
     """The Docker containers that are being replaced. Absent without Docker, and in a router of 3.1.0."""
+    PermanentIPs: dict[str, list[str]]
+    """The IPs that DNS has for each container name of this host, also for a removed one. Absent like `Replacements`."""
     Revoked: list[str]
     """The names of the peers that `weave revoke` has revoked."""
     Clusters: list[ClusterReport]

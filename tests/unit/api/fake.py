@@ -306,6 +306,9 @@ class FakeReplacements:
     async def begin(self, old: str, new: str, _drained: str, monitor_s: int) -> Replacement:
         return Replacement(old=old, new=new, phase=Phase.STARTING, monitor_s=monitor_s)
 
+    async def inherit_ips(self, _container: str, _ips: list[IPAddress]) -> None:
+        pass
+
     def list_reports(self) -> list[ReplacementReport]:
         return []
 

@@ -80,6 +80,8 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("DELETE", "/own-name?fqdn=a.example.com", None, 204, ""),
     ("PUT", "/replacements", {"old": "web1", "new": "web2", "monitor": "1m"}, 200, "starting"),
     ("PUT", "/replacements", {"new": "web2", "monitor": "1h"}, 400, "monitor"),
+    ("PUT", "/replacements/ips", {"new": "web", "ip": ["10.32.0.5"]}, 204, ""),
+    ("PUT", "/replacements/ips", {"new": "web", "ip": ["web"]}, 400, "web"),
     ("GET", "/replacements", None, 200, "[]"),
     ("PUT", "/drain", None, 200, "192.168.1.50"),
     ("GET", "/drain", None, 200, "Connections"),

@@ -22,13 +22,19 @@ ROUTER_TIMEOUT_S = 60.0
 @click.option("--new", default="", metavar="CONTAINER", help="Keep this container on standby until it is ready.")
 @click.option("--monitor", type=Duration(), help="Keep --old until --new has served for this time.")
 @click.option("--after", default="", metavar="ID", help="Without --old: the full ID of the drained predecessor.")
+@click.option("--ip", "ips", multiple=True, metavar="IP", help="Only give --new this IP of a removed predecessor.")
 @click.option("--detach", is_flag=True, help="Do not wait for the result.")
-def replace(old: str, new: str, monitor: int | None, after: str, detach: bool) -> None:
+def replace(old: str, new: str, monitor: int | None, after: str, ips: tuple[str, ...], detach: bool) -> None:
     """Replace a Docker container without losing a request, as `weave compose up` does.
 
     With both containers, the router then removes --old, and gives its IPs and its name to --new. The router stops a
     --new that fails. It continues if this command ends. With --old alone, stop that container within 15 s.
     """
+    if ips:
+        if old or after or not new:
+            raise click.UsageError("--ip needs --new, and excludes --old and --after")
+        router_client().request_or_raise("PUT", "replacements", "ips", body={"new": new, "ip": list(ips)})
+        return
     body = {"old": old, "new": new, "monitor": monitor or 0, "after": after}
     report = cast("ReplacementReport", _request("PUT", body))
     while not detach and report["Phase"] not in (Phase.DRAINED, Phase.ENDED):

@@ -175,7 +175,7 @@ class MemoryHost:
         if kept is not None:
             self.releases = {number: stored for number, stored in self.releases.items() if f"releases/{number}" in kept}
 
-    def remove(self, services: Collection[str], **_options: object) -> None:
+    def remove(self, services: Collection[str], _drained: Collection[str] = (), **_options: object) -> None:
         self.world.tick()
         for name in services:
             self.world.events.append(f"{self.name}: remove {name}")

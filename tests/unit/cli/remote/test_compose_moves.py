@@ -206,7 +206,7 @@ def test_no_sequence_of_interrupted_commands_loses_a_write(actions: list[tuple])
 def test_ctrl_c_between_two_hosts_takes_effect_after_the_start(memory: MemoryWorld, options: dict) -> None:
     memory.up({"a": {"db": DB}})
     remove = memory.hosts["a"].remove
-    memory.hosts["a"].remove = lambda names, **_: (signal.raise_signal(signal.SIGINT), remove(names))
+    memory.hosts["a"].remove = lambda names, _drained, **_: (signal.raise_signal(signal.SIGINT), remove(names))
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores the signal
     try:
         with pytest.raises(KeyboardInterrupt):

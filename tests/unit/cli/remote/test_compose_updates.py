@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.cli.remote.memory_hosts import service
-from weave.cli.remote.compose.plan import Intent, Start, make_plan
+from weave.cli.remote.compose.handovers import Handover
+from weave.cli.remote.compose.plan import Intent, Remove, Start, make_plan
 from weave.cli.remote.compose.release import Release, parse_release
 from weave.cli.remote.compose.state import Container, HostState, Image, Record
 from weave.cli.remote.compose.updates import Method, Update, add_start_intervals
@@ -92,6 +93,64 @@ def test_a_router_of_3_1_0_leaves_the_update_to_compose() -> None:
 def test_the_remains_of_an_interrupted_update_are_removed(status: str) -> None:
     (update,) = plan_updates(build_release(web=service(**SITE)), replace(NEW, status=status), OLD)
     assert (update.outdated, update.surplus) == (("old",), ("new",))
+
+
+WEB = service(networks={"default": None})
+
+
+def plan_move(arrivals: dict[str, int], definition: dict = WEB, *, is_removed: bool = False) -> list:
+    """Return the steps that take `web` from host a to host b, on which `nginx` starts."""
+    states = {
+        host: HostState(
+            REPORT | {"PermanentIPs": {}},
+            "/srv/shop",
+            record=Record(host, current=3, verified=["old"], arrivals={"web": arrivals[host]} if has_web else {}),
+            releases={3: build_release(**{"web": definition} if has_web else {})},
+            containers=[OLD] if has_web and not is_removed else [],
+            images={"app": Image("app")},
+        )
+        for host, has_web in (("a", True), ("b", "b" in arrivals))
+    }
+    nginx = service(depends_on={"web": {"condition": "service_started"}})
+    plan = make_plan(Intent({"a": Release(), "b": build_release(web=definition, nginx=nginx)}), states, {})
+    steps = (step for step in plan.rollout if isinstance(step, Start | Remove | Handover))
+    return [f"start {min(step.goals)}" if isinstance(step, Start) else step for step in steps]
+
+
+DRAIN = Remove("a", ("web",), drained=("old",))
+HANDOVER = [replace(DRAIN, must_continue=True), Handover("b", "web", origin="a")]
+
+
+def test_a_moved_service_gets_its_ips_before_its_dependants_start() -> None:
+    assert plan_move({"a": 1}) == ["start web", *HANDOVER, "start nginx"]
+
+
+def test_the_ips_of_the_older_replica_survive() -> None:
+    assert plan_move({"a": 1, "b": 2}) == [*HANDOVER, "start nginx"]
+    assert plan_move({"a": 2, "b": 1}) == plan_move({"a": 1, "b": 1}) == ["start nginx", DRAIN]
+
+
+def test_a_repetition_hands_over_the_ips_of_a_removed_container() -> None:
+    assert plan_move({"a": 1}, is_removed=True) == ["start web", HANDOVER[1], "start nginx"]
+
+
+@pytest.mark.parametrize(
+    ("definition", "methods"),
+    [(service(**SITE), [Method.ADD]), (service("rows:/data", **SITE), []), (WEB, [])],
+    ids=["site", "site with data", "worker"],
+)
+def test_a_further_replica_of_a_site_starts_on_standby(definition: dict, methods: list[Method]) -> None:
+    images, release = {"app": Image("app")}, build_release(web=definition)
+    record = Record("a", current=1, verified=["old"])
+    serving = HostState(REPORT, "/srv/shop", record=record, releases={1: release}, containers=[OLD], images=images)
+    states = {"a": serving, "b": HostState(REPORT, "/srv/shop", images=images)}
+    plan = make_plan(Intent(dict.fromkeys(states, release)), states, {})
+    assert [change.update.method for change in plan.changes.values() if change.update] == methods
+
+
+def test_a_container_with_a_static_ip_inherits_none() -> None:
+    definition = service(networks={"default": {"ipv4_address": "10.32.0.9"}})
+    assert plan_move({"a": 1}, definition) == ["start web", "start nginx", DRAIN]
 
 
 CHECK = {"test": ["CMD", "true"], "interval": "1m0s"}

@@ -13,7 +13,7 @@ from weave.api.text.formatting import align_columns
 from weave.cli.common import GroupWithSuggestions, suggest_similar_name
 from weave.cli.remote.compose import monitor, moves, preconditions, restrictions
 from weave.cli.remote.compose.copies import Bundler
-from weave.cli.remote.compose.deployment import LIST_PROXIES, Deployment, States, Target, explain_unreachable
+from weave.cli.remote.compose.deployment import Deployment, States, Target, explain_unreachable
 from weave.cli.remote.compose.host import COMPOSE, ProjectHost
 from weave.cli.remote.compose.host_file import LocalPath
 from weave.cli.remote.compose.images.builder import Builder, select_builders
@@ -292,7 +292,7 @@ def _build_intent(
 def _refuse_lost_restrictions(project: Project, hosts: Mapping[str, ProjectHost], states: States) -> None:
     reasons = list(restrictions.list_unenforced_labels(project, states))
     if services := restrictions.list_sites_with_logins(project):
-        proxies = next(iter(hosts.values())).ssh.read_json(*LIST_PROXIES)["Proxies"]
+        proxies = next(iter(hosts.values())).list_proxies()
         if proxies and all(proxy["Type"] != ProxyType.TRAEFIK for proxy in proxies):
             reasons += map(restrictions.describe_login_behind_caddy, services)
     for name, host in hosts.items():

@@ -48,7 +48,6 @@ LOCK_TIMEOUT_S = 900.0
 LOCK_POLL_S = 2.0
 CHECK_TIMEOUT_S = 120.0
 """How long the final check waits for starting containers."""
-LIST_PROXIES = ("list the proxies", "weave sites --json")
 
 States = Mapping[str, HostState]
 
@@ -166,11 +165,9 @@ class Deployment:
 
     def _list_proxies(self, target: Target) -> list[str]:
         """Return the network's proxies, if the project has a proxy."""
-        return (
-            [proxy["Workload"] for proxy in next(iter(self._hosts.values())).ssh.read_json(*LIST_PROXIES)["Proxies"]]
-            if target.intent.proxy
-            else []
-        )
+        if not target.intent.proxy:
+            return []
+        return [proxy["Workload"] for proxy in next(iter(self._hosts.values())).list_proxies()]
 
     def _list_involved(self, plan: Plan, states: States) -> list[str]:
         """Return the hosts that get a record. A host that has never had a service stays untouched."""

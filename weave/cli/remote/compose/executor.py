@@ -9,6 +9,7 @@ from typing import assert_never
 from weave.cli.progress import show_progress
 from weave.cli.remote.compose import health
 from weave.cli.remote.compose.copies import Entry, pack_release
+from weave.cli.remote.compose.handovers import Handover
 from weave.cli.remote.compose.health import Goal
 from weave.cli.remote.compose.host import ProjectHost
 from weave.cli.remote.compose.mover import Mover
@@ -65,9 +66,11 @@ class Executor:
                     command = "add" if step.is_proxy else "rm"
                     host.ssh.read(f"{step.action} the proxy", 'weave sites proxy "$1" -- "$2"', command, step.workload)
                 case Remove():
-                    if step.precedes_start:
+                    if step.must_continue:
                         _defer_interrupt()
-                    self._remove(step.host, step.services)
+                    self._remove(step.host, step.services, step.drained)
+                case Handover():
+                    self._hand_over(step)
                 case Move():
                     self._move(step, record_move)
                 case Await():
@@ -96,9 +99,16 @@ class Executor:
             definitions |= release.services
         return {name: definitions.get(name, {}) for name in services}
 
-    def _remove(self, host: str, services: Collection[str]) -> None:
+    def _remove(self, host: str, services: Collection[str], drained: Collection[str] = ()) -> None:
         is_vacated = not self._plan.releases[host].services
-        self._hosts[host].remove(self._define(host, services), removes_networks=is_vacated)
+        self._hosts[host].remove(self._define(host, services), drained, removes_networks=is_vacated)
+
+    def _hand_over(self, step: Handover) -> None:
+        host, permanent_ips = self._hosts[step.host], self._states[step.origin].report["PermanentIPs"]
+        for container in host.list_containers():
+            if container.service == step.service and container.is_working and container.name in permanent_ips:
+                host.inherit_ips(container, permanent_ips[container.name])
+        _allow_interrupt()
 
     def _move(self, move: Move, record_move: Callable[[Move], None]) -> None:
         _allow_interrupt()

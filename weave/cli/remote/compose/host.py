@@ -24,6 +24,7 @@ from typing import Any
 
 from weave.api.check import CheckReport
 from weave.api.replacements import Phase
+from weave.api.sites import ProxyReport
 from weave.cli.remote.compose.host_file import list_file_uses
 from weave.cli.remote.compose.images.pins import canonicalize, parse_image
 from weave.cli.remote.compose.project import Model
@@ -194,7 +195,8 @@ for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${copy#upload/}" ] || m
 rm -rf "releases/$1"; mv upload/release "releases/$1"; rm -r upload
 """
 _REMOVE = """
-is_last=$1; shift; remove "$@"
+is_last=$1; drained=$2; shift 2
+echo $drained | xargs -r -n 1 -P 0 weave replace --old; remove "$@"
 [ -z "$is_last" ] || docker network prune --force --filter "label=com.docker.compose.project=$name" >/dev/null
 """
 _STOP = 'compose - stop -- "$@"'
@@ -262,6 +264,7 @@ for old in $outdated; do
     exists "$old" || continue
     if [ "$method" = start-first ]; then start_first; else stop_first; fi
 done
+while [ "$method" != stop-first ] && [ "$(ids | wc -l)" -lt "$scale" ]; do old=none; add; switch; done
 if [ -z "$outdated" ] || [ "$(ids | wc -l)" != "$scale" ]; then up --detach --no-recreate; fi
 """
 """Replaces one container after another. Versions of Compose disagree on which container they scale down, so the script
@@ -313,6 +316,10 @@ class ProjectHost:
             replace(container, release=record["current"]) if container.id in record.get("verified", ()) else container
             for container in (parse_container(row, float(sections["now"])) for row in rows)
         ]
+
+    def list_proxies(self) -> list[ProxyReport]:
+        """Return the proxies of the whole network."""
+        return list(self.ssh.read_json("list the proxies", "weave sites --json")["Proxies"])
 
     def read_firewall_rules(self) -> str:
         """Return the output of `iptables-save` and `nft list ruleset`."""
@@ -393,9 +400,17 @@ class ProjectHost:
         containers = (" ".join(update.surplus), " ".join(update.outdated))
         self._perform(f"replace {service}", _REPLACE, str(number), service, *options, *containers)
 
-    def remove(self, services: Mapping[str, Model], *, removes_networks: bool) -> None:
-        """Stop and remove some services. Their definitions supply the hooks and the order."""
-        arguments = ("1" * removes_networks, *services)
+    def inherit_ips(self, container: Container, ips: Sequence[str]) -> None:
+        """Add the IPs of a removed container. If an IP is in use, a repetition would fail too, so this only warns."""
+        step = f"give {container.name} the IP {', '.join(ips)}"
+        options = (f"--ip={ip}" for ip in ips)
+        script = 'weave replace "$@" || echo "restart the clients that have cached the IP, such as nginx"'
+        result = self._run_step(step, script, f"--new={container.id}", *options, is_announced=True)
+        self.ssh.say(self.ssh.require_success(step, result).stdout)
+
+    def remove(self, services: Mapping[str, Model], drained: Collection[str], *, removes_networks: bool) -> None:
+        """Drain some containers, and remove some services. The definitions supply the hooks and the order."""
+        arguments = ("1" * removes_networks, " ".join(drained), *services)
         self._perform(f"stop {', '.join(services)}", _REMOVE, *arguments, stdin=_format_hooks(services))
 
     def stop(self, services: Mapping[str, Model]) -> None:

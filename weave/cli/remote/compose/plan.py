@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from weave.api.networks import NetworkReport
 from weave.cli.remote.compose import data_guard, moves, places, preconditions
 from weave.cli.remote.compose.data_guard import Guard, Risk
+from weave.cli.remote.compose.handovers import Handover, list_handovers
 from weave.cli.remote.compose.health import Goal
 from weave.cli.remote.compose.host_file import LocalPath
 from weave.cli.remote.compose.moves import Move
@@ -21,7 +22,7 @@ from weave.cli.remote.compose.places import Places
 from weave.cli.remote.compose.project import Model, add_dependencies
 from weave.cli.remote.compose.release import Release, as_path
 from weave.cli.remote.compose.state import HostState, Place, Record, Registry
-from weave.cli.remote.compose.updates import Method, Update, add_start_intervals, plan_update
+from weave.cli.remote.compose.updates import Method, Update, add_start_intervals, plan_addition, plan_update
 from weave.errors import LocalError
 
 _GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}
@@ -101,8 +102,10 @@ class Remove:
 
     host: str
     services: tuple[str, ...]
-    precedes_start: bool = False
-    """The services are down until the next step starts them on another host."""
+    must_continue: bool = False
+    """The services are down, or their IPs are unused, until the next step on another host."""
+    drained: tuple[str, ...] = ()
+    """The IDs of the containers to drain first, because their services run on other hosts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +138,7 @@ class Start:
     """How the router replaces the containers of the step's only service."""
 
 
-type Step = Upload | CreateNetwork | SetProxy | Remove | Move | Await | Start
+type Step = Upload | CreateNetwork | SetProxy | Remove | Move | Await | Start | Handover
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,7 +235,9 @@ def begin_record(plan: Plan, host: str, state: HostState, registry: Registry) ->
 def commit_record(plan: Plan, state: HostState, record: Record) -> Record:
     """Return a host's record after the rollout. `state` has the new containers; `record` is from `begin_record`."""
     if plan.number is None:
-        return replace(record, current=None, previous=None, pending=None, verified=(), attributes=state.attributes)
+        return replace(
+            record, current=None, previous=None, pending=None, verified=(), attributes=state.attributes, arrivals={}
+        )
     release = plan.releases[record.host]
     facts = [release.facts[name] for name in release.active]
     copied = {state.resolve(as_path(source)) for service in facts for source in service["copied"].values()}
@@ -251,6 +256,7 @@ def commit_record(plan: Plan, state: HostState, record: Record) -> Record:
         copied=sorted(copied),
         files={**record.files, **files},
         attributes={},
+        arrivals={name: record.arrivals.get(name, plan.number) for name in release.active},
     )
 
 
@@ -351,21 +357,24 @@ class _Planner:
         return changes | dict(self._plan_updates(changes))
 
     def _plan_updates(self, changes: Mapping[Unit, Change]) -> Iterator[tuple[Unit, Change]]:
-        """Yield the changes that replace containers, each with its method."""
+        """Yield the changes that replace containers or add replicas, each with its method."""
         updated = set()
         for host, name in self._ordered_units:
-            change = changes.get((host, name), _KEEP)
-            if change.action not in (*_REPLACING_ACTIONS, "scale") or name in self._jobs:
+            change, release = changes.get((host, name), _KEEP), self._releases[host]
+            if change.action not in (*_REPLACING_ACTIONS, "create", "scale") or name in self._jobs:
                 continue
-            release = self._releases[host]
-            update = plan_update(
-                host, name, release, self._states, is_forced=change.is_forced, is_first=name not in updated
-            )
+            is_growing = len(self._states[host].containers_of(name)) < release.scale_of(name)
+            if is_growing and change.action not in _REPLACING_ACTIONS:
+                update = plan_addition(host, name, release, self._states)
+            else:
+                update = plan_update(
+                    host, name, release, self._states, is_forced=change.is_forced, is_first=name not in updated
+                )
+                updated.add(name)
             if update is not None and self._has_changed_network(host):
                 update = Update(Method.COMPOSE, "a network changes")
-            if update is not None and (change.action != "scale" or update.surplus):
+            if update is not None and (change.action in _REPLACING_ACTIONS or update.method is not Method.COMPOSE):
                 yield (host, name), replace(change, update=update)
-            updated.add(name)
 
     def _was_replaced_later(self, host: str, dependency: str, name: str) -> bool:
         """Return whether an unfinished deployment has replaced a dependency, but not yet the dependent service."""
@@ -473,27 +482,50 @@ class _Planner:
             host = wave[0][0]
             if kept := [name for _, name in wave if self._changes.get((host, name)) == _KEEP]:
                 yield Await(host, {name: self._choose_goal(name) for name in kept})
-            names = [name for _, name in wave if (host, name) in started]
-            if not names:
-                continue
-            yield from self._await_dependencies(host, names)
-            removed = [] if self._jobs.issuperset(names) else [n for n in departed[host] if self._may_conflict(host, n)]
-            for move in [move for move in pending_moves if move.is_due(host, names, removed)]:
-                pending_moves.remove(move)
-                if move.origin in departed:
-                    departed[move.origin] = [name for name in departed[move.origin] if name not in move.services]
-                yield move
-            for old_host, old_names in departed.items():  # a service that moves with its data never runs twice
-                if moved := [name for name in names if name in old_names and self._has_data(old_host, name)]:
-                    departed[old_host] = [name for name in old_names if name not in moved]
-                    yield Remove(old_host, tuple(moved), precedes_start=True)
-            removed = [name for name in removed if name in departed[host]]
-            departed[host] = [name for name in departed[host] if name not in removed]
-            yield from self._start_wave(host, names, removed)
+            if names := [name for _, name in wave if (host, name) in started]:
+                yield from self._await_dependencies(host, names)
+                yield from self._vacate_and_start(host, names, departed, pending_moves)
+            for _, name in wave:
+                yield from self._hand_over(host, name, departed)
         for host in self._releases:
             if changed := [name for other, name in self._changes if other == host]:
                 yield Await(host, dict.fromkeys(changed, Goal.SETTLED))
-        yield from (Remove(host, tuple(departed[host])) for host in reversed(list(self._releases)) if departed[host])
+        yield from (self._remove(host, departed[host]) for host in reversed(list(self._releases)) if departed[host])
+
+    def _vacate_and_start(
+        self, host: str, names: Sequence[str], departed: dict[str, list[str]], pending_moves: list[Move]
+    ) -> Iterator[Step]:
+        """Start some services after the moves and removals that must precede them, and strike those off their lists."""
+        removed = [] if self._jobs.issuperset(names) else [n for n in departed[host] if self._may_conflict(host, n)]
+        for move in [move for move in pending_moves if move.is_due(host, names, removed)]:
+            pending_moves.remove(move)
+            if move.origin in departed:
+                departed[move.origin] = [name for name in departed[move.origin] if name not in move.services]
+            yield move
+        for old_host, old_names in departed.items():  # a service that moves with its data never runs twice
+            if moved := [name for name in names if name in old_names and self._has_data(old_host, name)]:
+                departed[old_host] = [name for name in old_names if name not in moved]
+                yield Remove(old_host, tuple(moved), must_continue=True)
+        removed = [name for name in removed if name in departed[host]]
+        departed[host] = [name for name in departed[host] if name not in removed]
+        yield from self._start_wave(host, names, removed)
+
+    def _hand_over(self, host: str, name: str, departed: Mapping[str, list[str]]) -> Iterator[Step]:
+        """Move the IPs of a service before its dependants start, so that they cache the IPs that stay."""
+        for handover in list_handovers(name, self._releases, self._states):
+            if handover.host != host or name in self._jobs:
+                continue
+            if name in departed[handover.origin]:
+                departed[handover.origin].remove(name)
+                yield replace(self._remove(handover.origin, [name]), must_continue=True)
+            yield handover
+
+    def _remove(self, host: str, names: Sequence[str]) -> Remove:
+        state = self._states[host]
+        staying = [name for name in names if any(name in services for services in self._placement.values())]
+        serving = [row.id for name in staying for row in state.containers_of(name) if row.is_working]
+        can_drain = "Replacements" in state.report
+        return Remove(host, tuple(names), drained=tuple(serving) if can_drain else ())
 
     def _await_dependencies(self, host: str, names: Sequence[str]) -> Iterator[Await]:
         goals: dict[str, dict[str, Goal]] = {}

@@ -87,6 +87,8 @@ class Record:
     """The content that each image's name had on this host at the last `up`. It shows that a tag was moved."""
     moved: Sequence[str] = ()
     """The sources that a move has left or filled. Each is a retired copy while the registry has no place in it."""
+    arrivals: Mapping[str, int] = field(default_factory=dict)
+    """The release that has brought each service to this host."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -49,6 +49,8 @@ class Method(StrEnum):
     DRAIN_FIRST = "drain-first"
     """Stop-first, while another replica serves: drain the old container, and keep the new one on standby."""
     STOP_FIRST = "stop-first"
+    ADD = "add"
+    """No container is replaced. Further replicas stay on standby until they are ready."""
     COMPOSE = "compose"
     """Compose recreates all containers of the host at once, without the router."""
 
@@ -72,6 +74,8 @@ class Update:
         """Return a line of the printed plan."""
         if self.method is Method.START_FIRST:
             return f"replace {service} start-first"
+        if self.method is Method.ADD:
+            return f"keep the new {service} on standby until it is ready"
         replicas = ", one drained replica at a time" if self.method is Method.DRAIN_FIRST else ""
         return f"replace {service} stop-first{replicas}, because {self.reason}"
 
@@ -108,6 +112,32 @@ def plan_update(
         surplus=tuple(row.id for row in ranked if row not in kept),
         monitor_s=min(ceil(monitor_s), MAX_MONITOR_S) if is_first else 0,
         keeps_names=not any("container_name" in definition for definition in definitions),
+    )
+
+
+def plan_addition(host: str, name: str, release: Release, states: Mapping[str, HostState]) -> Update | None:
+    """Return how to add replicas beside those that serve; None if Compose starts them at once.
+
+    A replica with data gets no standby, because the member of a cluster needs its own name to become ready.
+    """
+    state = states[host]
+    is_serving = any(
+        _is_replaced_by_router(name, release, other) and any(row.is_working for row in other.containers_of(name))
+        for other in states.values()
+    )
+    if not is_serving or places.list_desired(release, name, state):
+        return None
+    return None if any(_list_reasons_for_compose(name, release, state)) else Update(Method.ADD)
+
+
+def can_inherit_ips(name: str, release: Release, state: HostState) -> bool:
+    """Return whether the router can add the IPs of another container to the containers of a service."""
+    networks = _list_networks(name, release)
+    return (
+        "PermanentIPs" in state.report
+        and not _has_static_address(release.services[name])
+        and any(_is_weave(network, state) for network in networks)
+        and all(_allows_secondary_addresses(network, state) for network in networks)
     )
 
 
@@ -162,9 +192,7 @@ def _list_reasons_to_stop_first(name: str, release: Release, state: HostState, o
         yield "its update_config asks for that"
     for service in (release.services[name], state.current.services.get(name, {})):
         yield from (f"it {reason}" for key, reason in _EXCLUSIVE_KEYS.items() if service.get(key))
-        if any(
-            (options or {}).get(key) for options in service.get("networks", {}).values() for key in _STATIC_ADDRESS_KEYS
-        ):
+        if _has_static_address(service):
             yield "it has a static address"
         if service.get("deploy", {}).get("resources", {}).get("reservations", {}).get("devices"):
             yield "it uses a device"
@@ -187,11 +215,20 @@ def _list_network_limits(name: str, release: Release, state: HostState) -> Itera
     if state.report["DNS"] is None:
         yield "the router runs without DNS"
     for network in _list_networks(name, release):
-        options = state.networks.get(network["name"], {}).get("Options") or network.get("driver_opts", {})
         if not _is_weave(network, state):
             yield f"{network['name']} is not a weave network"
-        elif options.get("secondary_addresses") in FALSE:
+        elif not _allows_secondary_addresses(network, state):
             yield f"{network['name']} allows no secondary addresses"
+
+
+def _allows_secondary_addresses(network: Model, state: HostState) -> bool:
+    options = state.networks.get(network["name"], {}).get("Options") or network.get("driver_opts", {})
+    return options.get("secondary_addresses") not in FALSE
+
+
+def _has_static_address(service: Model) -> bool:
+    attachments = filter(None, service.get("networks", {}).values())
+    return any(options.get(key) for options in attachments for key in _STATIC_ADDRESS_KEYS)
 
 
 def _list_networks(name: str, release: Release) -> list[Model]:

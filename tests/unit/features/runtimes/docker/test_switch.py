@@ -13,6 +13,7 @@ from tests.unit.controllers.host import FakeHost, fake_host, spec
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.features.runtimes.docker.cached import cache_of
 from weave.api.control import DetachSpec
+from weave.api.errors import Conflict
 from weave.api.replacements import Phase
 from weave.api.report import FeatureRows
 from weave.controllers.networks.controller import NetworkController
@@ -160,6 +161,26 @@ async def test_an_ip_stays_in_its_network_although_the_common_subnet_contains_it
         await host.start("new", "web-2", *primary_ips)
         assert await finish(host.build_controller(), "old", "new", "", 0) == ""
         assert host.list_ips("new") == expected
+
+
+async def test_an_ip_from_another_host_passes_through_later_updates(tmp_path, monkeypatch, autojump_clock) -> None:
+    async with docker_host(tmp_path, monkeypatch) as host:
+        for _ in range(2):
+            await host.build_controller().inherit_ips("web", [*map(parse_address, ("10.32.0.40", "10.32.0.70"))])
+        assert host.list_ips("old") == [{"10.32.0.5/24", "10.32.0.40/24"}]
+        for number in (6, 7):
+            await host.start(f"c{number}", f"web-{number}", f"10.32.0.{number}/24")
+            assert await finish(host.build_controller(), "web", f"web-{number}", "", 0) == ""
+        assert host.list_ips("c7") == [{"10.32.0.40/24", "10.32.0.6/24", "10.32.0.7/24"}]
+
+
+async def test_an_ip_that_is_in_use_is_not_inherited(tmp_path, monkeypatch, autojump_clock) -> None:
+    async with docker_host(tmp_path, monkeypatch) as host:
+        await host.start("other", "other", "10.32.0.40/24")
+        with pytest.raises(Conflict):
+            await host.build_controller().inherit_ips("web", [parse_address("10.32.0.40")])
+        store = host.networks.previous_addresses
+        assert (store.list_previous_ips("web"), store.list_inherited_ips()) == ([PERMANENT_IP], set())
 
 
 async def test_a_router_that_restarts_before_the_rename_keeps_the_permanent_ip(

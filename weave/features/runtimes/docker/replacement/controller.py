@@ -3,7 +3,7 @@
 The records are in the runtime directory: they last as long as the containers run.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from weave.features.runtimes.docker.replacement.state import (
     list_labelled_ports,
 )
 from weave.features.runtimes.docker.replacement.switch import Environment, Switch
+from weave.model.addresses import IPAddress
 
 MAX_REPLACEMENTS = 256
 RESULT_S = 60.0
@@ -74,6 +75,13 @@ class ReplacementController:
         self._save(replacement)
         self._nursery.start_soon(self._run_replacement, replacement)
         return replacement
+
+    async def inherit_ips(self, id_or_name: str, ips: Collection[IPAddress]) -> None:
+        """Give a running container the IPs of a predecessor on another host."""
+        container = await self._require_container(id_or_name)
+        if container is None or not container.is_running:
+            raise LocalError("name a new container that runs")
+        await self._environment.handover.inherit_ips(container, ips)
 
     async def _read_ports(self, old: DockerContainer | None, drained_id: str) -> tuple[frozenset[int], frozenset[int]]:
         """Return the ports on which the predecessor listens, and the other ports that its labels name."""

@@ -17,10 +17,11 @@ def build_replacements(
     core: RouterCore, engine: DockerApiClient, cache: ContainerCache, services: ServiceController
 ) -> Component:
     """Build the component."""
+    handover = Handover(core.containers, core.networks)
     environment = Environment(
         engine=engine,
         cache=cache,
-        handover=Handover(core.containers, core.networks),
+        handover=handover,
         report_rows=core.component_registry.report_rows,
         expedite_health_checks=services.backends.expedite_health_checks,
     )
@@ -34,5 +35,7 @@ def build_replacements(
         restore_state=controller.load,
         tasks=(controller.run,),
         api_operations=routes.api_operations(controller),
-        report_rows=lambda: FeatureRows(Replacements=controller.list_reports()),
+        report_rows=lambda: FeatureRows(
+            Replacements=controller.list_reports(), PermanentIPs=handover.list_permanent_ips()
+        ),
     )
