@@ -24,18 +24,21 @@ from weave.diagnosis.findings.dependencies import (
     RECENT_S,
     UsedServer,
     denial_finding,
+    find_shadowed_service,
     list_proxy_failures,
     list_used_servers,
     moved_server_findings,
     unready_server_findings,
 )
 from weave.diagnosis.findings.mesh import unreachable_hosts
+from weave.diagnosis.findings.names import other_project_findings
 from weave.diagnosis.findings.sites import list_backends_by_site, list_proxy_ips
+from weave.diagnosis.name_check import NameChecker
 from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations
 from weave.diagnosis.startup_check import Readiness, StartupChecker
 from weave.diagnosis.status import Endpoint, RouterStatus
-from weave.diagnosis.trace.endpoints import TraceEndpoint, find_matching_endpoints
+from weave.diagnosis.trace.endpoints import TraceEndpoint, find_matching_endpoints, find_source_per_ip_version
 from weave.diagnosis.trace.path import parse_flow
 from weave.errors import WeaveError
 from weave.model.runtime_containers import Unready
@@ -73,23 +76,43 @@ class _Connection(NamedTuple):
     may_be_obsolete: bool
 
 
-async def observe_dependencies(
-    findings: Sequence[Finding],
-    *,
-    status: Callable[[], RouterStatus],
-    flows: Flows,
-    connections: ConnectionChecker,
-    network: NetworkChecker,
-    startup: StartupChecker,
-    started_at: float,
-) -> list[DependencyObservations]:
-    """Observe the connections from each container that has symptoms among `findings` to all servers behind it."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DependencyChecker:
+    """Observes the connections from the containers that have symptoms to all servers behind them."""
 
-    async def observe_server(client: _Client, server: UsedServer, *, may_be_obsolete: bool) -> DependencyObservations:
-        endpoints = _find_reachable_endpoints(status(), server)
+    status: Callable[[], RouterStatus]
+    flows: Flows
+    connections: ConnectionChecker
+    names: NameChecker
+    network: NetworkChecker
+    startup: StartupChecker
+
+    async def observe(self, findings: Sequence[Finding], started_at: float) -> list[DependencyObservations]:
+        """Walk from each container that has symptoms among `findings`. `started_at` is the start of the check."""
+        deadline = started_at + DEADLINE_S
+        clients = [*_list_failing_proxies(self.status(), findings), *_list_clients(self.status(), findings)]
+        edges: list[_Connection] = []
+        with trio.move_on_at(deadline):
+            await _walk(self.status(), self.flows, clients, edges)
+        return await gather(partial(self._try_server, deadline), edges[:MAX_CONNECTIONS])
+
+    async def _try_server(self, deadline: float, edge: _Connection) -> DependencyObservations:
+        client, server, _ = edge
+        error: BaseException | str = "the check ran out of time"
+        with trio.move_on_at(deadline):
+            try:
+                return await self._observe_server(edge)
+            except* WeaveError as group:
+                error = group.exceptions[0]
+        target = f"the connection from {client.display_name} to {server.name}"
+        untested = self._without_probes(edge, [codes.ADDRESS_NOT_TESTED.finding(target=target, error=error)])
+        return DependencyObservations(client.container.container_id, "", server.name, untested)
+
+    async def _observe_server(self, edge: _Connection) -> DependencyObservations:
+        client, server, may_be_obsolete = edge
+        endpoints = _find_reachable_endpoints(self.status(), server)
         host = endpoints[0].host if endpoints else server.host
         server_ids = frozenset(_list_server_ids(server, endpoints))
-        unprobed = partial(ConnectionObservations, client.display_name, server.name, status().nickname)
         dependency = partial(
             DependencyObservations,
             client.container.container_id,
@@ -100,43 +123,47 @@ async def observe_dependencies(
             proxy_host=client.proxy_host,
         )
         if not endpoints and not server.is_external:
-            # A client that only waits has a symptom for the IP of a removed server, but not for a lost host.
-            is_missed = not may_be_obsolete if client.has_failed else server.host in unreachable_hosts(status())
-            is_missed = is_missed and not client.proxy_host  # a proxy has also used the backends of removed sites
-            gone = [codes.SERVER_GONE.finding(server.host, address=server.address)] if is_missed else []
-            return dependency(unprobed(findings=await network.find_absent_containers(server.name) or gone))
+            return dependency(self._without_probes(edge, await self._explain_absence(edge)))
         if not client.source:
-            return dependency(unprobed(findings=[denial_finding(server)] if server.is_denied else []))
-        readiness = await startup.read_readiness(endpoints[0].address) if endpoints else Readiness()
+            return dependency(self._without_probes(edge, [denial_finding(server)] if server.is_denied else []))
+        if wrong_server := await self._resolve_shadowed_service(edge):
+            return replace(dependency(self._without_probes(edge, []), findings=wrong_server), summary="")
+        readiness = await self.startup.read_readiness(endpoints[0].address) if endpoints else Readiness()
         hidden = unready_server_findings(server, host, readiness.unready) if len(server_ids) == 1 else []
         if hidden and readiness.unready is Unready.PAUSED:  # a probe would only show the symptom, a hung server
-            return dependency(unprobed(findings=hidden))
+            return dependency(self._without_probes(edge, hidden))
         destination = server.address if server.is_external else server.name
         flow = replace(parse_flow(server.port), should_repair_datapath=False)
-        connection = await connections.observe_connection(client.source, destination, flow)
+        connection = await self.connections.observe_connection(client.source, destination, flow)
         if not client.proxy_host:
             hidden += moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints})
         return dependency(connection, findings=hidden, is_starting=readiness.is_starting)
 
-    async def try_server(edge: _Connection) -> DependencyObservations:
-        client, server, may_be_obsolete = edge
-        error: BaseException | str = "the check ran out of time"
-        with trio.move_on_at(deadline):
-            try:
-                return await observe_server(client, server, may_be_obsolete=may_be_obsolete)
-            except* WeaveError as group:
-                error = group.exceptions[0]
-        target = f"the connection from {client.display_name} to {server.name}"
-        untested = [codes.ADDRESS_NOT_TESTED.finding(target=target, error=error)]
-        connection = ConnectionObservations(client.display_name, server.name, status().nickname, findings=untested)
-        return DependencyObservations(client.container.container_id, "", server.name, connection)
+    def _without_probes(self, edge: _Connection, findings: Sequence[Finding]) -> ConnectionObservations:
+        host = self.status().nickname
+        return ConnectionObservations(edge.client.display_name, edge.server.name, host, findings=findings)
 
-    deadline = started_at + DEADLINE_S
-    clients = [*_list_failing_proxies(status(), findings), *_list_clients(status(), findings)]
-    edges: list[_Connection] = []
-    with trio.move_on_at(deadline):
-        await _walk(status(), flows, clients, edges)
-    return await gather(try_server, edges[:MAX_CONNECTIONS])
+    async def _explain_absence(self, edge: _Connection) -> list[Finding]:
+        client, server, may_be_obsolete = edge
+        if absent := await self.network.find_absent_containers(server.name):
+            return absent
+        if client.proxy_host:  # a proxy has also used the backends of removed sites
+            return []
+        # A client that only waits has a symptom for the IP of a removed server, but not for a lost host.
+        is_missed = not may_be_obsolete if client.has_failed else server.host in unreachable_hosts(self.status())
+        return [codes.SERVER_GONE.finding(server.host, address=server.address)] if is_missed else []
+
+    async def _resolve_shadowed_service(self, edge: _Connection) -> list[Finding]:
+        """Return a finding if the name of a service in the client's project resolves to another project."""
+        client, status = edge.client, self.status()
+        name = "" if client.proxy_host else find_shadowed_service(status, client.container, edge.server)
+        if not name:
+            return []
+        source = find_source_per_ip_version(status, client.source)[0]
+        _, answer = await self.names.resolve_name_on_source_host(status, source, name)
+        assert source.overlay_endpoint is not None, "a client is a container"
+        findings = other_project_findings(status, source.overlay_endpoint, client.display_name, name, answer)
+        return [replace(finding, host=source.host) for finding in findings]
 
 
 async def _walk(status: RouterStatus, flows: Flows, clients: Sequence[_Client], edges: list[_Connection]) -> None:

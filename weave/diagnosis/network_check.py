@@ -19,8 +19,8 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.flows import FlowQuery
+from weave.api.findings import Finding, Qualifier
+from weave.api.flows import MAX_SINCE_S, FlowQuery
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, PeerMustRestartError, RpcChannel, call_all_hosts
@@ -28,6 +28,7 @@ from weave.diagnosis.address_check import FLOWS_S, AddressChecker, Flows
 from weave.diagnosis.collectors import CollectorBatch, CollectorSupervisor
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings
 from weave.diagnosis.findings.absent_containers import absent_container_findings
+from weave.diagnosis.findings.dependencies import has_running_client
 from weave.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, mesh_findings, unreachable_hosts
 from weave.diagnosis.findings.names import stale_record_findings
 from weave.diagnosis.findings.network import (
@@ -213,6 +214,18 @@ class NetworkChecker:
         except WeaveError as exc:
             return [codes.ADDRESS_NOT_TESTED.finding(host, target="the container runtime", error=exc)]
 
+    async def _check_runtime(self, status: RouterStatus) -> list[Finding]:
+        """Return the runtime's failures. The runtime cannot see whether a container that has ended had clients."""
+
+        async def confirm(failure: Finding) -> Finding | None:
+            if failure.container is None or Qualifier.UNUSED not in failure.qualifiers:
+                return failure
+            query = FlowQuery(destination=failure.container.workload or failure.container.name, since_s=MAX_SINCE_S)
+            is_used = has_running_client(status, await self._query_flow_reports(query))
+            return replace(failure, qualifiers=failure.qualifiers - {Qualifier.UNUSED}) if is_used else None
+
+        return [*filter(None, await gather(confirm, await self._list_runtime_failures(status.nickname)))]
+
     async def _read_component_findings(self) -> Sequence[Finding]:
         """Return the findings of the router's components, but not those of a site's container that is just stopping."""
         findings = self._components.check_only_findings()
@@ -242,7 +255,7 @@ class NetworkChecker:
 
         jobs: dict[str, Callable[[], Awaitable[list[Finding]]]] = {
             **{what: partial(check, status) for what, check in self._host_checks.items()},
-            "the container runtime": partial(self._list_runtime_failures, host),
+            "the container runtime": partial(self._check_runtime, status),
             "the services": probe_addresses,
         }
         if probes_workloads:

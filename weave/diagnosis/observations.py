@@ -71,7 +71,7 @@ class DependencyObservations:
 
     client_id: str
     summary: str
-    """The start of the message about a failure, with the client and the server."""
+    """The start of the message about a failure, with the client and the server; empty if the finding names both."""
     server: str
     """The workload, the name or the address of the server."""
     connection: ConnectionObservations

@@ -31,7 +31,8 @@ from weave.diagnosis.bundles import BundleCollector
 from weave.diagnosis.capture import CaptureServer
 from weave.diagnosis.collectors import CheckChannel, CollectorSupervisor
 from weave.diagnosis.connection_check import ConnectionChecker
-from weave.diagnosis.dependencies import observe_dependencies
+from weave.diagnosis.dependencies import DependencyChecker
+from weave.diagnosis.disk_check import check_container_disks
 from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
 from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
@@ -142,6 +143,7 @@ class DiagnosisService:
                 "the containers' DNS": queries.check_local_resolvers,
                 "the DNS process": DnsInterceptChecker(reader, containers.attachments).check,
                 "the containers' traffic": paths.traffic_checker.check_local_containers,
+                "the containers' disks": partial(check_container_disks, inventory),
                 "the runtimes' bridges": RuntimeBridgeChecker(reader, inventory).check,
                 "the bridges of VMs": check_guest_bridges,
             },
@@ -159,11 +161,11 @@ class DiagnosisService:
         self._connection_checker = ConnectionChecker(
             addresses, names, queries, kube_services, self._network_checker, components, status
         )
-        self._observe_dependencies = partial(
-            observe_dependencies,
+        self._dependency_checker = DependencyChecker(
             status=status,
             flows=flows,
             connections=self._connection_checker,
+            names=names,
             network=self._network_checker,
             startup=self._startup_checker,
         )
@@ -270,7 +272,7 @@ class DiagnosisService:
             *(probe.fault for probe in ingress if probe.fault),
             *backend_findings(name, list_backends_by_site(self._cached_status()).get(name, ())),
         ]
-        dependencies = await self._observe_dependencies(symptoms, started_at=started_at)
+        dependencies = await self._dependency_checker.observe(symptoms, started_at)
         return replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts, dependencies=dependencies)
 
     async def _probe_ingress(self, results: list[IngressProbe], site: str = "") -> None:
@@ -327,7 +329,7 @@ class DiagnosisService:
             *(finding for site in sites for finding in site.findings),
             *network.findings,
         ]
-        dependencies = await self._observe_dependencies(symptoms, started_at=started_at)
+        dependencies = await self._dependency_checker.observe(symptoms, started_at)
         return replace(network, sites=sites, ingress=ingress, dependencies=dependencies, directory=directory)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:

@@ -3,8 +3,10 @@
 `weave check` and `weave trace` request the list of `RuntimeContainer` when they run. Sites use `ContainerDetails`.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
+from pathlib import Path
 
 from weave.model.addresses import IPAddress
 from weave.model.labels import Labels
@@ -62,6 +64,8 @@ class RuntimeContainer:
     """The keys of the labels that decide a running container's policy namespace, and come from its image."""
     has_site_labels: bool = False
     """Only Docker reports that."""
+    data_paths: Mapping[str, Path] = frozendict()
+    """The sources of the writable mounts, each with the path at which the router finds it. Only Docker reports them."""
 
 
 class Health(Enum):

@@ -1,11 +1,17 @@
 """Plain `weave check` reports why containers cannot start in a Docker network, whichever step has failed."""
 
+import operator
+import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
 from tests.lab.world import LAB
+from weave.features.flows.history_file import history_path
+from weave.features.runtimes.docker.desired_state import MIN_SERVER_RUN_S
+from weave.lab import kernel
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker")]
 DEADLINE_S = 120.0
@@ -69,6 +75,49 @@ def test_a_restart_loop_is_an_error_and_a_repeated_job_is_not(hosts: DockerHosts
         assert "container-not-running" not in expect(hosts, 0)
     finally:
         docker.call("rm", "-f", "job", "app")
+
+
+@pytest.mark.exhaustive
+def test_a_full_volume_is_a_warning(hosts: DockerHosts, tmp_path: Path) -> None:
+    docker = hosts.docker["h1"]
+    kernel.run(*docker.inside(), "mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", str(tmp_path))
+    try:
+        docker.run("run", "-d", "--name=store", "--network=shop", f"--volume={tmp_path}:/data", IMAGE, "sleep", "3600")
+        assert "disk" not in expect(hosts, 0)
+        assert "No space left" in docker.call("exec", "store", "sh", "-c", "cat /dev/zero > /data/rows").stderr
+        expect(hosts, 0, f"the disk of {tmp_path} is full, so store cannot write")
+    finally:
+        docker.call("rm", "-f", "store")
+        kernel.run(*docker.inside(), "umount", str(tmp_path))
+
+
+@pytest.mark.exhaustive
+def test_a_server_that_a_reboot_has_left_stopped_is_an_error_and_a_job_is_not(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    options = ("run", "-d", "--network=shop", "--label=com.docker.compose.project=shop", "--stop-timeout=1")
+    services = {
+        "store": ("no", "trap 'exit 0' TERM; httpd -f -h /bin & wait"),
+        "backup": ("no", f"sleep {MIN_SERVER_RUN_S + 1}"),
+        "app": ("always", "sleep 1; wget -qO /dev/null http://store/sh; sleep 3600"),
+    }
+    try:
+        for name, (policy, script) in services.items():
+            label = f"--label=com.docker.compose.service={name}"
+            docker.run(*options, f"--name={name}", label, f"--restart={policy}", IMAGE, "sh", "-c", script)
+        hosts.net.until(
+            lambda: docker.run("ps", "-q", "--filter=name=backup"), operator.not_, "backup runs", DEADLINE_S
+        )
+        assert "container-not-running" not in expect(hosts, 0)
+        history = history_path(hosts.net.lab.state_dir("h1") / "weave.db")
+        hosts.net.until(lambda: history.exists() and "shop/store" in history.read_text(), bool, "no flow", DEADLINE_S)
+        docker.stop()
+        hosts.net.lab.kill("h1", signal.SIGTERM)
+        hosts.net.lab.start("h1")
+        docker.start()
+        assert "backup" not in expect(hosts, 1, "the container store has ended, and Docker does not restart it")
+    finally:
+        docker.call("rm", "-f", *services)
+        docker.run("start", "db")
 
 
 def test_a_network_that_no_container_can_join_is_an_error(hosts: DockerHosts) -> None:

@@ -451,6 +451,7 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "is_in_pod": False,
     "last_unanswered_query": None,
     "runtime_containers": (),
+    "runtime_failures": (),
     "next_hop": _find_next_hop,
     "options": (),
     "report_rows": {},
@@ -540,6 +541,7 @@ class _Router:
             "probe_log": ProbeLog(),
         }
         dependencies["inventory"].set_unready_containers("docker", read("unready_containers"))
+        dependencies["inventory"].failure_sources.subscribe(partial(_read_async, "runtime_failures"))
         self.diagnosis = DiagnosisService(_parse_options(read("options"), read("is_in_pod")), **dependencies)
 
     async def run(self) -> None:

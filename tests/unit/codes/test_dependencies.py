@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -29,6 +30,7 @@ from weave.api.report import Report
 from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 from weave.controllers.component import CheckInputs, Component
+from weave.diagnosis.facts import DiskFacts
 from weave.diagnosis.findings.packets import REFUSED
 from weave.diagnosis.findings.site_responses import HttpResponse
 from weave.diagnosis.findings.traffic import WaitingConnection
@@ -228,6 +230,62 @@ def test_a_dead_resolver_explains_the_failure_of_its_client() -> None:
     first, second = check(FAILING, reported(dead.affecting("c2")))["Findings"]
     assert (first["Code"], first["State"], second["ExplainedBy"]) == (dead.code, BROKEN, dead.code)
     assert check(FAILING, reported(dead.affecting("c7")))["Findings"][0]["Code"] == "site-application-error"
+
+
+def full_disk(*, is_read_only: bool = False) -> Change:
+    [c1_with_ports] = FAILING.readings["runtime_containers"]
+    networking = replace(c1_with_ports.networking, uses_weave_driver=True)
+    paths = {source: Path(source) for source in ("/srv/db", "/srv/logs")}
+    container = RuntimeContainer("c1", "blog-db-1", {}, networking, data_paths=paths)
+
+    def read_disk(path: Path) -> DiskFacts:
+        return DiskFacts(str(path), 4096 if path.name == "db" else 1 << 30, is_read_only and path.name == "db")
+
+    return h1(runtime_containers=[container], read_disk_facts=read_disk)
+
+
+@pytest.mark.parametrize("server", [(), NOT_LISTENING], ids=["accepts", "refuses"])
+def test_a_full_disk_of_a_server_explains_the_failure_of_its_client(server: Sequence[Change]) -> None:
+    first, *others = check(FAILING, flows(flow(DB)), full_disk(), *server)["Findings"]
+    assert (first["State"], first["Host"]) == (BROKEN, "h1")
+    assert first["Cause"] == "the disk of /srv/db is full, so blog-db-1 cannot write"
+    assert others
+    assert all(row["ExplainedBy"] for row in others)
+
+
+def test_a_full_disk_without_a_failure_is_a_warning() -> None:
+    assert [(row["Code"], row["State"]) for row in check(full_disk())["Findings"]] == [("disk-full", WARNING)]
+    assert check(full_disk(is_read_only=True))["Findings"] == []
+
+
+@pytest.mark.parametrize(("own_service", "first"), [("c1", "dns-other-project"), ("db", "site-application-error")])
+def test_a_name_that_another_project_shadows_explains_a_failure(own_service: str, first: str) -> None:
+    def add_projects(report: Report) -> None:
+        label_containers(report)
+        other = next(row for row in report["Endpoints"] if row["ContainerID"] == "c1")
+        own = {"ContainerID": "c7", "MAC": "02:00:00:00:00:07", "Addresses": ["10.32.0.77/12"]}
+        report["Endpoints"].append({**other, **own, "Labels": {COMPOSE_PROJECT: "blog", COMPOSE_SERVICE: own_service}})
+        other["Labels"] = {COMPOSE_PROJECT: "wiki", COMPOSE_SERVICE: "c1"}
+
+    report = run_check("", FAILING, flows(flow({**DB, "Workload": "wiki/c1"})), everywhere(edit_report=add_projects))
+    assert (report["Findings"][0]["Code"], report["Findings"][0]["State"]) == (first, BROKEN)
+    assert "does not reach" not in render_check(report)
+
+
+@pytest.mark.parametrize(
+    ("rows", "is_server"),
+    [
+        pytest.param([flow(CACHE)], True, id="running client"),
+        pytest.param([flow(CACHE, PREDECESSOR)], True, id="recreated client"),
+        pytest.param([flow(CACHE, {**PREDECESSOR, "Workload": "blog/gone"})], False, id="client has ended"),
+        pytest.param([flow(DB, CACHE)], False, id="job"),
+    ],
+)
+def test_a_container_that_has_ended_is_broken_only_if_a_client_runs(rows: list, is_server: bool) -> None:
+    ended = replace(crash(Qualifier.UNUSED), container=ContainerRef("c9", "blog-cache-1", "blog/cache"))
+    changes = proxy({80: PAGE}), h1(runtime_failures=[ended]), flows(*rows)
+    findings = [(row["Code"], row["State"]) for row in check(*changes)["Findings"]]
+    assert findings == [("container-not-running", BROKEN)] * is_server
 
 
 def test_a_missing_middleware_explains_only_the_site_of_its_container() -> None:

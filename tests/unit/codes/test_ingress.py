@@ -51,6 +51,8 @@ SILENT = HttpResponse(error="no response", is_timed_out=True)
 DEFAULT_CERTIFICATE = replace(PAGE, certificate_error="it sends its default certificate")
 TO_LOGIN = HttpResponse(302, {"location": f"https://login.example.com/?rd=https://{NAME}/"})
 EXPIRED = replace(PAGE, certificate_error="its certificate expired", is_certificate_expired=True)
+FORBIDDEN_PAGE = HttpResponse(403, {"content-type": "text/html"})
+FORBIDDEN_API = HttpResponse(403, {"content-type": "application/xml"})
 BAD_REQUEST = HttpResponse(400, {"date": "today"})
 TO_ITSELF = HttpResponse(302, {"location": "/"})
 BEHIND_LOGIN = replace(SITE, login_urls=["http://c1:9091/verify"])
@@ -200,6 +202,7 @@ def check(*changes: Change) -> CheckReport:
         case("site-gateway-error", BROKEN, "although c2 on h2 answers", proxy({80: HttpResponse(500)})),
         case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({8000: SILENT}, SILENT)),
         case("site-backend-unresponsive", BROKEN, "c2 on h2", proxy({80: HttpResponse(401)}, SILENT)),
+        case("site-application-error", WARNING, "403", proxy({80: FORBIDDEN_PAGE}, FORBIDDEN_PAGE)),
         case("site-backend-unresponsive", WARNING, "", proxy({80: HttpResponse(403)}, HttpResponse(error="closed"))),
         case(
             "site-backend-unresponsive",
@@ -274,6 +277,8 @@ def test_a_failed_probe_affects_the_backends_unless_the_proxy_fails(changes: Seq
     [
         *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),
         [proxy({80: NOT_FOUND}, NOT_FOUND)],
+        [proxy({80: FORBIDDEN_API}, FORBIDDEN_API)],
+        [proxy({80: TO_LOGIN}, FORBIDDEN_PAGE)],
         [proxy({80: redirect_to_login(PAGE)})],
         [proxy({80: require_cookies})],
         [proxy({80: TO_LOGIN}, TO_ITSELF)],

@@ -338,6 +338,11 @@ def test_a_policy_that_is_not_enforced_affects_its_container(change: Change, aff
     assert [row["Affected"] for row in run_check("", npc(), change)["Findings"]] == [[affected]]
 
 
+def test_a_container_between_two_restarts_has_no_unenforced_label() -> None:
+    restarting = container("db", {"weave.allow": "c2"}, network_names=("shop",), uses_weave_driver=True)
+    assert run_check("", runtime(restarting))["Findings"] == []
+
+
 def test_a_forwarder_is_not_blamed_for_the_drops_of_other_containers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weave.diagnosis.trace.endpoints.FORWARDER_PREFIX", "c1")
     report = run_check("", c1(read_forwarded_packet_count=12), h1(source_guard_drop_count=12))

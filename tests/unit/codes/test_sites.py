@@ -19,8 +19,9 @@ from tests.unit.codes.simulated_hosts import (
     run_check,
 )
 from weave.api import codes
-from weave.api.check import CheckReport
+from weave.api.check import CheckReport, finding_to_json
 from weave.api.findings import Severity
+from weave.api.report import Report
 from weave.api.severity import BROKEN, OK, WARNING
 from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis import site_probes
@@ -93,6 +94,14 @@ def test_a_missing_proxy_is_reported_once_for_all_sites() -> None:
     sites = [SiteObservations(NAME, [codes.SITE_WITHOUT_PROXY.finding(name=NAME)])]
     missing = codes.SITE_PROXY_MISSING.finding("h1", workload="edge/traefik")
     assert judge(NetworkObservations([missing], ["h1"], sites=sites)).findings == [missing]
+
+
+def test_a_missing_proxy_names_no_host() -> None:
+    def add_warning(report: Report) -> None:
+        report["Router"]["Findings"] = [finding_to_json(codes.SITE_PROXY_MISSING.finding(workload="edge/traefik"))]
+
+    [row] = check(everywhere(edit_report=add_warning))["Findings"]
+    assert (row["Code"], row["Host"]) == ("site-proxy-missing", "")
 
 
 @pytest.mark.parametrize(("readings", "verdict"), [(1, OK), (2, WARNING)], ids=["stopping", "isolated"])

@@ -25,10 +25,10 @@ def absent_container_findings(
     failed = {failure.container.container_id: failure for failure in failures if failure.container is not None}
     for container in (container for container in containers if _has_name(container, name)):
         networks = outside.get(container.container_id)
+        is_detached = container.networking.uses_weave_driver and container.container_id not in attached_ids
         if container.container_id in failed:  # the user has asked for this container, so its age is no excuse
             yield replace(failed[container.container_id], qualifiers=frozenset())
-        # In a restart loop, Docker may list a container as running while it has no interface.
-        elif not container.is_running or (networks is not None and container.networking.uses_weave_driver):
+        elif not container.is_running or is_detached:
             yield codes.CONTAINER_NOT_RUNNING.finding(host, container=container.name, status=container.status)
         elif networks is not None:
             yield codes.CONTAINER_OUTSIDE_WEAVE.finding(host, container=container.name, networks=networks)

@@ -33,6 +33,8 @@ WAITING = (codes.CONNECTIONS_UNANSWERED, codes.CONNECTS_TO_UNASSIGNED_IP)
 CLIENT_SYMPTOMS = (*FAILURES, *WAITING)
 PROXY_FAULTS = (codes.SITE_CONFIG_NOT_LOADED, codes.SITE_PROXY_CLOSED, codes.SITE_PROXY_UNRESPONSIVE)
 """The findings about a proxy that concern all its sites."""
+SUSPECTS = (codes.DNS_DOCKER_UPSTREAM_FAILED, codes.DISK_FULL)
+"""The findings that the containers in `Finding.affected_ids` lack what they need, and so may fail."""
 RECENT_S = 120
 """The age at which a denial or an attempt to connect has ended. Docker's restart backoff is at most a minute."""
 MAX_LISTED = 3
@@ -107,6 +109,20 @@ def _shows_dependency(flow: FlowReport) -> bool:
     if flow["Verdict"] == "denied":
         return flow["SecondsAgo"] <= RECENT_S and flow["Policy"] != INVALID_PACKET
     return bool(flow["To"]["ContainerID"]) or ip_address(flow["To"]["Address"]).is_private
+
+
+def has_running_client(status: RouterStatus, flows: Iterable[FlowReport]) -> bool:
+    """Return whether a server has accepted a container that runs, or whose workload has a container that runs."""
+    running = {name for row in status.endpoints if not row.is_host for name in (row.container_id, row.workload) if name}
+    clients = (flow["From"] for flow in flows if flow["Verdict"] == "allowed" and _shows_dependency(flow))
+    return any(client["ContainerID"] in running or client.get("Workload") in running for client in clients)
+
+
+def find_shadowed_service(status: RouterStatus, client: ContainerRef, server: UsedServer) -> str:
+    """Return the service name of a server in another project, if the client's project has that service too."""
+    project, service = client.workload.partition("/")[0], server.name.partition("/")[2]
+    own = f"{project}/{service}"
+    return service if own != server.name and any(row.workload == own for row in status.endpoints) else ""
 
 
 def denial_finding(server: UsedServer) -> Finding:

@@ -22,6 +22,8 @@ NO_ROUTER = (FailureCode.UNRESOLVED, FailureCode.REFUSED, FailureCode.NO_ROUTE, 
 """The connection failures that an address gives before its host is installed."""
 NO_ANSWER = (FailureCode.UNRESOLVED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT, FailureCode.DEAD)
 """The connection failures that a host causes while it is off. Any other failure is an answer of the host."""
+NETWORK_FAULTS = (codes.SITE_PROXY_MISSING,)
+"""The warnings that every router has, and that are about none of the hosts."""
 FINDING_TYPE_BY_FAILURE: Mapping[str, FindingType] = {
     FailureCode.UNRESOLVED: codes.PEER_NAME_UNRESOLVED,
     FailureCode.REFUSED: codes.PEER_REFUSES_CONNECTION,
@@ -55,7 +57,7 @@ def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -
             findings += ipam_findings(ipam)
     if status.dns is not None and status.dns.is_upstream_in_use and not status.dns.upstream_servers:
         findings.append(codes.DNS_NO_UPSTREAM.finding())
-    return (replace(finding, host=status.nickname) for finding in findings)
+    return (replace(finding, host="" if finding.has_code(*NETWORK_FAULTS) else status.nickname) for finding in findings)
 
 
 def _router_status_findings(status: RouterStatus) -> Iterator[Finding]:

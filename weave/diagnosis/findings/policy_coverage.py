@@ -54,12 +54,17 @@ def ungoverned_link_findings(
 def list_containers_outside_weave(
     containers: Sequence[RuntimeContainer], attached_ids: Collection[str]
 ) -> Iterator[tuple[RuntimeContainer, str]]:
-    """Yield each container that has connectivity but no weave interface, with a description of its networks."""
+    """Yield each container that has connectivity but no weave interface, with a description of its networks.
+
+    In a restart loop, Docker may list a container of a weave network as running while it has no interface at all.
+    """
     by_id = {container.container_id: container for container in containers}
     for container in containers:
         owner = by_id.get(container.networking.netns_owner, container)
         names = owner.networking.network_names
         if owner.container_id in attached_ids or container.container_id in attached_ids:
+            continue
+        if owner.networking.uses_weave_driver:
             continue
         if owner.networking.uses_host_network:
             yield container, "the host's network"

@@ -330,16 +330,22 @@ def may_be_login(name: str, response: HttpResponse) -> bool:
     return is_redirected or response.needs_client_certificate or response.status in LOGIN_STATUSES
 
 
-def find_fault_behind_login(proxy: LocalProxy, page: Page, direct: DirectResponse | None) -> Finding | None:
-    """Return the fault of a backend. The backend may also reject a request that lacks what the proxy would add."""
+def find_fault_behind_login(
+    proxy: LocalProxy, page: Page, proxy_status: int, direct: DirectResponse | None
+) -> Finding | None:
+    """Return the fault of a backend. The backend may also reject a request that lacks what the proxy would add.
+
+    An API answers 403 to every anonymous client, but not in HTML, as a web server does that may not read its files.
+    """
     if direct is None or direct.response.needs_client_certificate:
         return None
     response = direct.response
-    if response.status and not response.is_server_error:
+    is_forbidden = response.status == proxy_status == 403 and "html" in response.headers.get("content-type", "")
+    if response.status and not (response.is_server_error or is_forbidden):
         return None
     is_rejected = response.is_connected and not (response.status or response.is_timed_out)
     return _describe_server_fault(proxy, page, direct).qualified_if(
-        is_rejected or response.status == 500, Qualifier.UNCONFIRMED
+        is_rejected or response.status in (403, 500), Qualifier.UNCONFIRMED
     )
 
 

@@ -124,7 +124,7 @@ class SiteProber:
         root = first_page_of(site, exchange.page.entry_point)
         if site.routed_prefix and may_be_login(site.name, exchange.response):
             direct = await self._request_from_backends(site, root, root.forwarded_headers)
-            return find_fault_behind_login(self._proxy, root, direct)
+            return find_fault_behind_login(self._proxy, root, exchange.response.status, direct)
         if exchange.response.status in REJECTIONS:
             with trio.move_on_after(DIRECT_TIMEOUT_S):
                 direct = await self._request_from_backends(site, replace(exchange.page, host_name="localhost"), {})

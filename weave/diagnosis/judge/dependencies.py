@@ -1,7 +1,7 @@
 """Follow the symptoms of a container along its connections, and make the deepest failure their cause. No I/O.
 
     proxy ──> login server ──> its database
-    backend ──> API ──> database, resolver
+    backend ──> API ──> database, resolver, disk
 
 The outcome decides the severity: a cause is an error if a client fails, unless the client or the server is starting.
 """
@@ -14,7 +14,7 @@ from weave.api import codes
 from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.severity import is_broken
 from weave.api.subjects import Directory
-from weave.diagnosis.findings.dependencies import FAILURES, WAITING, list_proxy_failures
+from weave.diagnosis.findings.dependencies import FAILURES, SUSPECTS, WAITING, list_proxy_failures
 from weave.diagnosis.judge.causes import as_cause_of
 from weave.diagnosis.observations import DependencyObservations
 from weave.diagnosis.results import CheckResult
@@ -30,8 +30,6 @@ SERVER_FAULTS = (
     codes.SERVER_UNREADY,
 )
 """The errors of a connection whose subject is the server."""
-RESOLVER_FAULTS = (codes.DNS_DOCKER_UPSTREAM_FAILED,)
-"""The findings that the containers in `Finding.affected_ids` cannot resolve external names."""
 
 
 class _FailedConnection(NamedTuple):
@@ -90,7 +88,12 @@ def link_dependencies(
         qualifier = _choose_qualifier(error, dependency, symptoms, findings)
         cause = _describe_cause(connection, symptoms, qualifier, findings, directory)
         deeper = next((other for other in failed if _is_behind(other, connection)), None)
-        causes.append(cause if deeper is None else _explain(cause, deeper.error))
+        if deeper is not None:
+            cause = _explain(cause, deeper.error)
+        elif (suspect := _find_suspect(connection, linked)) is not None:
+            linked[linked.index(suspect)] = as_cause_of(suspect, cause)
+            cause = _explain(cause, suspect)
+        causes.append(cause)
         explained = _list_symptoms(connection, linked, dependencies)
         linked = [
             _explain(finding, error, is_starting=qualifier is Qualifier.STARTING) if finding in explained else finding
@@ -142,6 +145,14 @@ def _is_behind(deeper: _FailedConnection, connection: _FailedConnection) -> bool
     )
 
 
+def _find_suspect(connection: _FailedConnection, findings: Sequence[Finding]) -> Finding | None:
+    """Return a finding that says why the server of a connection fails."""
+    if not connection.error.has_code(*FAILURES):
+        return None
+    suspects = (finding for finding in findings if finding.has_code(*SUSPECTS))
+    return next((suspect for suspect in suspects if suspect.affected_ids & connection.dependency.server_ids), None)
+
+
 def _describe_cause(
     connection: _FailedConnection,
     symptoms: Sequence[Finding],
@@ -164,7 +175,7 @@ def _describe_cause(
         subject = client or directory.subject_of(error.affecting(dependency.client_id))
     return replace(
         error,
-        cause=f"{dependency.summary}: {error.cause}",
+        cause=f"{dependency.summary}: {error.cause}" if dependency.summary else error.cause,
         evidence=failures[0].cause if failures else error.evidence,
         container=None,
         qualifiers=frozenset({qualifier}),
@@ -173,10 +184,10 @@ def _describe_cause(
 
 
 def _link_suspects(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Finding]:
-    """Explain the remaining failures by a server that accepts connections but fails itself, or by a dead resolver."""
+    """Explain the remaining failures by a server that accepts connections but fails itself, or by a suspect."""
     linked = list(findings)
     for index, suspect in enumerate(findings):
-        if suspect.has_code(*RESOLVER_FAULTS):
+        if suspect.has_code(*SUSPECTS):
             client_ids = _list_clients(suspect.affected_ids, dependencies)
         elif suspect.has_code(*FAILURES) and (server := _container_id(suspect)):
             client_ids = frozenset(

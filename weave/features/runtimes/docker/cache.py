@@ -11,6 +11,7 @@ blocks for as long as the container starts or stops. Docker replays no events, s
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
+from pathlib import Path
 from typing import Any, cast
 
 import trio
@@ -124,6 +125,10 @@ class ContainerCache:
             if container_id in self.containers:
                 self.containers[container_id] = replace(self.containers[container_id], inspection=inspection)
         return inspection
+
+    def locate(self, path: str) -> Path:
+        """Return where the router finds the source of a container's mount."""
+        return self._daemon.locate(path)
 
     def _find_inspection(self, container_id: str) -> Inspection:
         return self._inspections[container_id][1] if container_id in self._inspections else NOT_INSPECTED

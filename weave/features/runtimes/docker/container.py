@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 from weave.api.text.ids import short_id
@@ -50,6 +51,8 @@ class Inspection:
     pid: int = 0
     """0 if the container has no process."""
     exit_code: int = 0
+    last_run_s: float = 0.0
+    """How long a stopped container has run."""
     was_oom_killed: bool = False
     start_error: str = ""
     restart_count: int = 0
@@ -85,6 +88,8 @@ class DockerContainer:
     created_at: int
     labels: Labels = field(repr=False)
     writable_mounts: tuple[str, ...]
+    data_paths: tuple[str, ...]
+    """The sources of `writable_mounts` on the host. The list has none for a volume that is not mounted."""
     image: str
     """The image's name, or its id if the name now belongs to another image."""
     image_id: str
@@ -138,7 +143,9 @@ def parse_container(entry: Mapping[str, Any], inspection: Inspection = NOT_INSPE
     networks = (entry.get("NetworkSettings") or {}).get("Networks") or {}
     names = entry.get("Names") or [short_id(entry["Id"])]
     status = str(entry.get("Status") or "")
-    mounts = [mount for mount in entry.get("Mounts") or () if mount.get("Type") in ("volume", "bind")]
+    mounts = [
+        mount for mount in entry.get("Mounts") or () if mount.get("Type") in ("volume", "bind") and mount.get("RW")
+    ]
     ports = [_parse_published_port(port) for port in entry.get("Ports") or () if port.get("PublicPort")]
     return DockerContainer(
         container_id=str(entry["Id"]),
@@ -148,7 +155,8 @@ def parse_container(entry: Mapping[str, Any], inspection: Inspection = NOT_INSPE
         health=next((health for end, health in _HEALTH_BY_SUFFIX.items() if status.endswith(end)), Health.HEALTHY),
         created_at=int(entry.get("Created") or 0),
         labels=dict(entry.get("Labels") or {}),
-        writable_mounts=tuple(sorted(str(mount.get("Destination")) for mount in mounts if mount.get("RW"))),
+        writable_mounts=tuple(sorted(str(mount.get("Destination")) for mount in mounts)),
+        data_paths=tuple(sorted(str(mount["Source"]) for mount in mounts if mount.get("Source"))),
         image=str(entry.get("Image") or ""),
         image_id=str(entry.get("ImageID") or ""),
         command=str(entry.get("Command") or ""),
@@ -205,6 +213,7 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
         health_status=str((state.get("Health") or {}).get("Status") or ""),
         pid=int(state.get("Pid") or 0),
         exit_code=int(state.get("ExitCode") or 0),
+        last_run_s=_parse_last_run_s(state),
         was_oom_killed=state.get("OOMKilled") is True,
         start_error=str(state.get("Error") or ""),
         restart_count=int(description.get("RestartCount") or 0),
@@ -218,3 +227,10 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
         dns_servers=tuple(host_config.get("Dns") or ()),
         resolv_conf_path=str(description.get("ResolvConfPath") or ""),
     )
+
+
+def _parse_last_run_s(state: Mapping[str, Any]) -> float:
+    if not (state.get("StartedAt") and state.get("FinishedAt")):
+        return 0.0
+    duration = datetime.fromisoformat(state["FinishedAt"]) - datetime.fromisoformat(state["StartedAt"])
+    return max(0.0, duration.total_seconds())

@@ -244,7 +244,11 @@ class DockerDaemon:
     async def _find_data_root(self) -> Path:
         if not self._data_root:  # the query is slow, and `list_address_pools` has usually just sent it
             await self._read_info()
-        return Path(f"/proc/{self.engine.daemon_pid}/root{self._data_root}")
+        return self.locate(self._data_root)
+
+    def locate(self, path: str) -> Path:
+        """Return where the router finds a path of dockerd's mount namespace."""
+        return Path(f"/proc/{self.engine.daemon_pid}/root{path}")
 
     async def _read_info(self) -> Mapping[str, Any] | None:
         info = await self.request_if_responsive("GET", "info")

@@ -1,7 +1,8 @@
 """Decide which of Docker's containers should run, and which run only between two crashes. No I/O.
 
 A container should run if it has a restart policy, or is a service of a Compose project that uses weave. A deployed
-release also says how many containers each service should have. A container that exits with 0 has done its job.
+release also says how many containers each service should have. A container that exits with 0 has done its job,
+unless it is a server: a server exits with 0 when Docker shuts down, and needs a restart policy to start again.
 """
 
 import signal
@@ -17,6 +18,8 @@ from weave.model.runtime_containers import Health
 
 START_DELAY_S = 30.0
 """The time that Compose gets to start a container that it has created."""
+MIN_SERVER_RUN_S = 30.0
+"""A container that runs for less is a job, also if it accepts connections, as an ACME client does."""
 RELOAD_SIGNALS = {str(int(number)) for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)}
 """The signals at which servers reload their configuration, or reopen their logs."""
 MIN_CRASHES = 2
@@ -78,6 +81,12 @@ class DesiredState:
             for service, scale in sorted(deployment.scales.items()):
                 if counts[project, service] < scale:
                     yield f"{project}/{service}", counts[project, service], scale
+
+
+def is_finished_job(container: DockerContainer) -> bool:
+    """Return whether a container has exited with 0, and is restarted, or has run too briefly to be a server."""
+    may_be_server = container.state == "exited" and container.inspection.last_run_s >= MIN_SERVER_RUN_S
+    return container.has_finished and not may_be_server
 
 
 def _service_of(container: DockerContainer) -> tuple[str, str] | None:

@@ -24,7 +24,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.runtimes.docker.cache import ContainerCache
 from weave.features.runtimes.docker.container import NOT_INSPECTED, DockerContainer
 from weave.features.runtimes.docker.daemon import DockerDaemon
-from weave.features.runtimes.docker.desired_state import Deployment, DesiredState, ExitHistory
+from weave.features.runtimes.docker.desired_state import Deployment, DesiredState, ExitHistory, is_finished_job
 from weave.features.runtimes.docker.driver.ipam import DEFERRED
 from weave.features.runtimes.docker.driver.protocol import Request
 from weave.features.runtimes.docker.engine import JoiningContainer, NoSuchObject
@@ -45,6 +45,7 @@ COMMAND_FAILED = (126, 127)
 """The exit codes of a container whose command cannot be executed, which is no fault of its network."""
 RECREATE_REMEDY = "correct that error and recreate the container, because Docker has removed its network"
 OOM_REMEDY = "raise its memory limit, or free memory on its host"
+RESTART_POLICY_REMEDY = "start the container; to start it at each boot, give it `restart: unless-stopped`"
 REDEPLOY_REMEDY = "run `weave compose up`; if the project should not run, run `weave compose down`"
 REFUSAL_BY_METHOD = {
     "IpamDriver.RequestPool": codes.DOCKER_NETWORK_REFUSED,
@@ -130,7 +131,7 @@ class DockerFailures:
             if network_id in names
         ]
         desired = DesiredState(containers, deployments, names.values())
-        stopped = [container for container in containers if not (container.is_running or container.has_finished)]
+        stopped = [container for container in containers if not (container.is_running or is_finished_job(container))]
         failed = await gather(lambda container: self._find_failure(container, desired, names), stopped)
         start_failures = [finding for finding in failed if finding and finding.has_code(codes.CONTAINER_START_FAILED)]
         is_explained = bool(findings or start_failures)  # those findings have the error of a join, and more
@@ -247,10 +248,11 @@ class DockerFailures:
         if container.state == "created":
             is_overdue = desired.is_overdue(container, time.time())
             return _failure_finding(container, "has never started") if is_overdue else None
-        has_failed = container.state == "exited" and inspection.exit_code
-        if has_failed and await self._has_exited_by_itself(container.container_id):
-            return _crash_finding(container)
-        return None
+        if container.state != "exited" or not (inspection.exit_code or container.has_finished):
+            return None
+        if not await self._has_exited_by_itself(container.container_id):
+            return None
+        return _crash_finding(container) if inspection.exit_code else _ended_server_finding(container)
 
     async def _has_exited_by_itself(self, container_id: str) -> bool:
         history = self._exit_histories.get(container_id, ExitHistory())
@@ -267,6 +269,12 @@ def _crash_finding(container: DockerContainer) -> Finding:
     if container.inspection.was_oom_killed:
         return replace(_failure_finding(container, f"was OOM-killed: {container.status}"), remedy=OOM_REMEDY)
     return _failure_finding(container, f"has crashed: {container.status}")
+
+
+def _ended_server_finding(container: DockerContainer) -> Finding:
+    """Return a finding that the check keeps only if the flows show a client. Otherwise the container is a job."""
+    finding = _failure_finding(container, f"has ended, and Docker does not restart it: {container.status}")
+    return replace(finding, remedy=RESTART_POLICY_REMEDY).qualified(Qualifier.UNUSED)
 
 
 def _removal_finding(workload: str, count: int, scale: int) -> Finding:

@@ -61,6 +61,7 @@ class DockerInventory:
         containers = []
         for container in cached:
             converted = to_runtime_container(container, networks, has_userland_proxy=has_proxy)
+            converted = replace(converted, data_paths={path: self._cache.locate(path) for path in container.data_paths})
             if container.is_running:
                 origin = await self._label_origins.find_origin(container)
                 converted = replace(converted, inherited_namespace_keys=origin.inherited_namespace_keys)

@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.runtimes.docker.cached import failures_of
 from tests.unit.features.runtimes.docker.late_start_engine import Engine
-from weave.api.findings import Severity
+from weave.api.findings import Qualifier, Severity
 from weave.api.severity import BROKEN, NOTE, OK, WARNING
 from weave.features.runtimes.docker.container import Inspection, parse_container
 from weave.features.runtimes.docker.daemon import DockerDaemon
@@ -101,6 +101,22 @@ async def test_only_a_crash_of_a_declared_container_is_reported(
     store_config(daemon, tmp_path, was_stopped=was_stopped)
     findings = await failures_of(daemon, {}).list_findings()
     assert [finding.code for finding in findings] == ["container-not-running"] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("finished_at", "was_stopped", "is_reported"),
+    [("09:30:00", False, True), ("09:30:00", True, False), ("08:00:20", False, False)],
+)
+async def test_a_container_that_has_ended_with_0_may_be_a_server(
+    finished_at: str, was_stopped: bool, is_reported: bool, tmp_path: Path
+) -> None:
+    times = {"StartedAt": "2027-01-08T08:00:00.123456789Z", "FinishedAt": f"2027-01-08T{finished_at}.5Z"}
+    daemon: Any = docker(State=times, Status="Exited (0) 3 s ago", Labels=service("db"))
+    store_config(daemon, tmp_path, was_stopped=was_stopped)
+    failures = failures_of(daemon, {})
+    await failures._cache.inspect("c1")
+    findings = [(finding.code, finding.qualifiers) for finding in await failures.list_findings()]
+    assert findings == [("container-not-running", {Qualifier.UNUSED})] * is_reported
 
 
 async def test_an_unreadable_data_directory_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

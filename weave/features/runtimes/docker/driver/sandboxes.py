@@ -119,7 +119,7 @@ class SandboxTracker:
 
         If Docker has not identified the container (`joining` is None), a new sandbox gets a provisional container id.
         """
-        netns = Path(f"/proc/{self._daemon.engine.daemon_pid}/root{path}")
+        netns = self._daemon.locate(path)
         return self._sandboxes_by_path.setdefault(
             path,
             Sandbox(
