@@ -166,13 +166,20 @@ class World:
 
     def agreed(self, *hosts: str, deadline_s: float = SETTLE_S) -> Report:
         """Wait until these hosts agree on peers, ring, names and endpoints; return that state."""
-        views = self.until(
-            lambda: [view_of(self.lab.report(host)) for host in hosts],
-            lambda seen: all(view == seen[0] for view in seen),
-            f"{hosts} do not agree",
-            deadline_s,
-        )
-        return views[0]
+        first: Report = {}
+
+        def list_differences() -> list[tuple[str, str, object]]:
+            views = {host: view_of(self.lab.report(host)) for host in hosts}
+            first.update(views[hosts[0]])
+            return [
+                (host, key, set(rows) ^ set(first[key]))
+                for host, view in views.items()
+                for key, rows in view.items()
+                if rows != first[key]
+            ]
+
+        self.until(list_differences, lambda differences: not differences, f"{hosts} do not agree", deadline_s)
+        return first
 
     # -- containers -----------------------------------------------------------------------------------------------
 
