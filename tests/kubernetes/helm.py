@@ -25,11 +25,16 @@ MINIMAL: Mapping[str, object] = {"dns": {"stubZone": False}}
 CALLER = (sys.executable, "-I", str(Path(__file__).with_name("caller.py")))
 
 
-def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:
-    """Run `helm install` or `helm upgrade`, and wait for the rollout."""
+def apply_chart(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:
+    """Run `helm install` or `helm upgrade`, with links that outlast a router's restart."""
     links = {} if "encryption" in values else kernel_link_options()
     settings = [f"--set=options.{name}={value}" for name, value in links.items()]
     helm(cluster, command, RELEASE, CHART, *settings, *options, values=values)
+
+
+def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:
+    """Apply the chart, and wait for the rollout."""
+    apply_chart(cluster, command, values, *options)
     ready(cluster)
 
 

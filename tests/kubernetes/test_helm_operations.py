@@ -13,7 +13,7 @@ from tests.kubernetes import cluster_dns, releases, test_http
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.flavour import HELM_OPERATIONS, PASSWORD, flavoured, kernel_link_options, with_kernel_links
-from tests.kubernetes.helm import ADOPT, BUILT, CHART, deploy, lossless_traffic
+from tests.kubernetes.helm import ADOPT, BUILT, apply_chart, deploy, lossless_traffic
 from tests.kubernetes.helm_client import RELEASE, helm
 from tests.kubernetes.test_helm_3_features import EFFECT_S, FEATURES, ONLY_THE_NAME, assigned_ip, balancer
 from tests.kubernetes.test_helm_4_lifecycle import NETWORK_CRD
@@ -81,7 +81,7 @@ def test_nodes_without_weave_stall_neither_an_upgrade_nor_load_balancers(workloa
     cluster.apply(test_http.DEFINITIONS)
     cluster_dns.configure(cluster)
     with lossless_traffic(workload):
-        helm(cluster, "upgrade", RELEASE, CHART, values=FEATURES)
+        apply_chart(cluster, "upgrade", FEATURES)
         cluster.kubectl(*SYSTEM, "rollout", "status", "daemonset/weave-net", "--timeout=300s", deadline_s=310)
     status = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
     for name in VIRTUAL_NODES:
