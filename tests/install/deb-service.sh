@@ -56,11 +56,21 @@ dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb
 test "$before" = "$(systemctl show weave -p MainPID --value)"
 rm /usr/sbin/policy-rc.d
 
-# A failed restart is reported, and the package is configured.
+# With an invalid option, the old router keeps running.
 sed -i 's/^WEAVE_PEERS=/&--port=0/' /etc/weave/weave.env
 dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb 2> /root/warnings
-grep 'did not restart' /root/warnings
+grep 'were not restarted' /root/warnings
+test "$before" = "$(systemctl show weave -p MainPID --value)"
 sed -i 's/--port=0$//' /etc/weave/weave.env
+
+# A failed restart is reported, and the package is configured.
+mkdir /run/systemd/system/weave.service.d
+printf '[Service]\nExecStartPre=/bin/false\n' > /run/systemd/system/weave.service.d/fail.conf
+dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb 2> /root/warnings
+grep 'did not restart' /root/warnings
+rm -r /run/systemd/system/weave.service.d
+systemctl daemon-reload
+systemctl reset-failed weave
 systemctl restart weave
 
 # A removal takes the network along and keeps the state; a purge leaves only the operator's files.
