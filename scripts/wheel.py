@@ -1,7 +1,8 @@
 """The Hatchling build hook: compile the C libraries, and generate the man pages and shell completions.
 
 Without a C compiler the wheel has no libraries, and weave uses its slower Python paths. The man pages are generated
-from the commands' help. An editable installation has no man pages.
+from the commands' help. A wheel from a git URL or a checkout prints its commit, unless that commit is a tagged release.
+An editable installation has neither man pages nor a commit.
 """
 
 import argparse
@@ -28,6 +29,7 @@ LIBRARIES = {
     "weave/dns/libreplycache.so": "weave/dns/*.c",
 }
 """The sources of each library."""
+VERSION_FILE = "weave/__init__.py"
 
 
 class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
@@ -52,12 +54,30 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
         if version == "editable":
             return
         sys.path.insert(0, str(ROOT))
+        build_data["force_include"][str(stamp_version(self.metadata.version))] = VERSION_FILE
         directory = Path(self.root) / "build" / "share"
         for name, text in {**man_pages(), **completions()}.items():
             path = directory / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
             build_data["shared_data"][str(path)] = f"share/{name}"
+
+
+def stamp_version(version: str) -> Path:
+    """Write a copy of `VERSION_FILE` whose version has the commit, and return its path."""
+    source, commit = (ROOT / VERSION_FILE).read_text(encoding="utf-8"), find_untagged_commit(version)
+    stamped = ROOT / "build" / "native" / VERSION_FILE
+    stamped.write_text(source.replace(f'"{version}"', f'"{version}+g{commit}"') if commit else source, encoding="utf-8")
+    return stamped
+
+
+def find_untagged_commit(version: str) -> str:
+    """Return the commit of the source. It is empty for a release, and in the copy from which `make release` builds."""
+    if not (ROOT / ".git").exists() or "+" in version or shutil.which("git") is None:
+        return ""
+    log = ["git", "-C", str(ROOT), "-c", f"safe.directory={ROOT}", "log", "-1", "--abbrev=12", "--format=%h %D"]
+    commit, _, references = subprocess.check_output(log, text=True).strip().partition(" ")
+    return "" if f"tag: v{version}" in references.split(", ") else commit
 
 
 def platform_tag(libraries: list[bytes]) -> str:

@@ -16,7 +16,7 @@ apt-get install -y -qq --no-install-recommends $packages >/dev/null
 /opt/weave/bin/weave demo
 
 /opt/weave/bin/weave install
-weave --version
+weave --version | grep -F "+g$(git rev-parse --short=12 HEAD)" || git describe --exact-match --tags
 test -s /etc/weave/password
 grep -q '^ExecStart=/opt/weave/bin/weave router' /etc/systemd/system/weave.service
 test -s /usr/local/share/man/man1/weave.1
