@@ -64,11 +64,11 @@ test "$before" = "$(systemctl show weave -p MainPID --value)"
 sed -i 's/--port=0$//' /etc/weave/weave.env
 
 # A failed restart is reported, and the package is configured.
-mkdir /run/systemd/system/weave.service.d
+mkdir -p /run/systemd/system/weave.service.d
 printf '[Service]\nExecStartPre=/bin/false\n' > /run/systemd/system/weave.service.d/fail.conf
 dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb 2> /root/warnings
 grep 'did not restart' /root/warnings
-rm -r /run/systemd/system/weave.service.d
+rm /run/systemd/system/weave.service.d/fail.conf
 systemctl daemon-reload
 systemctl reset-failed weave
 systemctl restart weave
