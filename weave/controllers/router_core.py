@@ -168,7 +168,10 @@ class RouterCore:
             or isinstance(settings.ipalloc_init, RejoinMode)
         )
         self.synced = InitialGossipSync(
-            self.local_peer, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_anti_entropy_pending
+            self.local_peer,
+            expects_peers=self.expects_peers,
+            is_exchanging=self.mesh.core.is_anti_entropy_pending,
+            is_missing_hosts=lambda: self.link_manager.is_missing_hosts(),  # noqa: PLW0108 - it is built later
         )
 
     def _allocators(self) -> list[IpamCore]:

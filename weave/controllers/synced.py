@@ -2,6 +2,9 @@
 
 A restarted router knows nothing of the other hosts at first. A controller that reconciled then would remove their
 backends, names or egress clients from the kernel. So it leaves the kernel state alone until `InitialGossipSync` is set.
+
+The first peer may not know the other hosts: two sites behind NAT meet only at the VPS that has just restarted, and each
+reconnects after its own backoff. So the router also waits for the hosts to which its previous process forwarded.
 """
 
 from collections.abc import Callable
@@ -10,6 +13,7 @@ import trio
 
 from weave.controllers.component import Component
 from weave.model.names import PeerName
+from weave.system.concurrency import poll_until
 
 CATCH_UP_S = 1.0
 """The time after the first connection in which the other peers connect, and the anti-entropy exchanges start."""
@@ -21,11 +25,19 @@ SYNC_TIMEOUT_S = 10.0
 class InitialGossipSync:
     """An event that is set when the first gossip exchanges have ended, or `SYNC_TIMEOUT_S` after start-up."""
 
-    def __init__(self, local_peer: PeerName, *, expects_peers: bool, is_exchanging: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self,
+        local_peer: PeerName,
+        *,
+        expects_peers: bool,
+        is_exchanging: Callable[[], bool] = bool,
+        is_missing_hosts: Callable[[], bool] = bool,
+    ) -> None:
         """A host without configured or stored peers (`expects_peers` is false) counts as synced immediately."""
         self._local_peer = local_peer
         self._expects_peers = expects_peers
         self._is_gossip_in_progress = is_exchanging
+        self._is_missing_hosts = is_missing_hosts
         self._peer_connected = trio.Event()
         self._sync_finished = trio.Event()
         if not expects_peers:
@@ -69,4 +81,7 @@ class InitialGossipSync:
         task_status.started()
         with trio.move_on_after(SYNC_TIMEOUT_S):
             await self.wait_for_peer_state()
+            while self._is_missing_hosts():  # stale topology can make a host seem reachable for a moment
+                await poll_until(lambda: not self._is_missing_hosts(), POLL_S)
+                await self.wait_for_peer_state()
         self._sync_finished.set()

@@ -38,6 +38,14 @@ async def test_time_of_the_sync(
     assert trio.current_time() == synced_at
 
 
+@pytest.mark.parametrize(("returns_at", "expected_s"), [(3.0, 3.0 + CATCH_UP_S), (60.0, SYNC_TIMEOUT_S)])
+async def test_a_host_that_reconnects_late_delays_the_sync_up_to_the_timeout(autojump_clock, returns_at, expected_s):
+    synced = InitialGossipSync(ME, expects_peers=True, is_missing_hosts=lambda: trio.current_time() < returns_at)
+    synced.mark_peer_connected()
+    await synced.run()
+    assert trio.current_time() == pytest.approx(expected_s, abs=0.2)
+
+
 @pytest.mark.parametrize(("exchange_s", "expected_s"), [(4.0, 4.0), (60.0, SYNC_TIMEOUT_S)])
 async def test_a_slow_exchange_delays_the_sync_up_to_the_timeout(autojump_clock, exchange_s, expected_s):
     synced = InitialGossipSync(ME, expects_peers=True, is_exchanging=lambda: trio.current_time() < exchange_s)

@@ -38,6 +38,7 @@ class AdoptedFdbEntries:
             **{vtep: tuple(endpoints) for vtep, endpoints in by_vtep.items()},
             **{peer: tuple(endpoints) for peer, endpoints in sleeve.items()},
         }
+        self._hosts_with_containers = {destination for destination, endpoints in self._entries.items() if endpoints}
         self._expires_at = dict.fromkeys(self._entries, now + EXPIRY_S)
         self._destinations_with_link: set[Destination] = set()
         self._alternate_sources = frozenset(vxlan_sources).difference(by_vtep)
@@ -45,6 +46,10 @@ class AdoptedFdbEntries:
     def __bool__(self) -> bool:
         """Return whether any forwarding entries of the previous router process remain."""
         return bool(self._entries)
+
+    def has_other_hosts(self, links: Iterable[LinkDecision]) -> bool:
+        """Return whether the previous router process forwarded to containers behind none of these links."""
+        return not self._hosts_with_containers <= _list_destinations(links)
 
     def expire_entries(self, links: Iterable[LinkDecision], now: float) -> None:
         """Drop the expired FDB entries of the previous router process."""
@@ -71,9 +76,7 @@ class AdoptedFdbEntries:
 
         An entry may point to a link's peer, underlay address or VTEP.
         """
-        self.drop_entries_to(
-            self._entries.keys() - {end for link in links for end in (link.underlay_address, link.vtep, link.peer)}
-        )
+        self.drop_entries_to(self._entries.keys() - _list_destinations(links))
 
     def drop_entries_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
         """Drop the entries of each host that has no IP in these ranges.
@@ -138,6 +141,10 @@ class AdoptedFdbEntries:
     def sleeve_peers(self) -> list[PeerName]:
         """Return the peers that the previous router process's sleeve forwarding entries point to, sorted."""
         return sorted(destination for destination in self._entries if isinstance(destination, str))
+
+
+def _list_destinations(links: Iterable[LinkDecision]) -> set[Destination | None]:
+    return {destination for link in links for destination in (link.underlay_address, link.vtep, link.peer)}
 
 
 def _placeholder_peer_name(vtep: IPAddress) -> PeerName:

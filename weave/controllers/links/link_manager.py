@@ -233,6 +233,11 @@ class LinkManager:
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
+    def is_missing_hosts(self) -> bool:
+        """Return whether a host with containers has not reconnected since this router's restart."""
+        reachable = self._mesh.reachable_peers()
+        return self._adopted_fdb_entries.has_other_hosts(link for link in self.links if link.peer in reachable)
+
     def _next_reconcile_time(self) -> float:
         """Return the time of the next timer-driven reconciliation of the kernel state."""
         return min(
