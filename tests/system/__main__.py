@@ -21,6 +21,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import partial
+from multiprocessing import get_context
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -150,7 +151,10 @@ def main() -> int:
         machine.run([*shlex.split(command), f"--grace={args.grace}"], sys.stdout.buffer) == 0 for command, _ in in_guest
     ]
     jobs = [job for job in jobs if job not in in_guest]
-    with TemporaryDirectory(prefix="weave-programs-") as directory, ProcessPoolExecutor(args.jobs) as pool:
+    with (
+        TemporaryDirectory(prefix="weave-programs-") as directory,
+        ProcessPoolExecutor(args.jobs, get_context("fork")) as pool,
+    ):
         programs.link_programs(Path(directory))
         os.environ["PATH"] = directory
         longest_first = sorted(jobs, key=lambda job: -len(job[1].events))

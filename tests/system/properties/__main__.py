@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import chdir
 from functools import partial
+from multiprocessing import get_context
 from pathlib import Path
 from subprocess import SubprocessError
 from tempfile import TemporaryDirectory
@@ -64,7 +65,7 @@ def main() -> int:
     with (
         TemporaryDirectory(prefix="weave-programs-") as directory,
         TemporaryDirectory(prefix="weave-release-") as release,
-        ProcessPoolExecutor(args.jobs) as pool,
+        ProcessPoolExecutor(args.jobs, get_context("fork")) as pool,
     ):
         source = weave_release(args.release, Path(release)) if args.release else programs.PROJECT
         programs.link_programs(Path(directory))
