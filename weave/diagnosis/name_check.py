@@ -18,9 +18,11 @@ from weave.api import codes
 from weave.api.findings import Finding, NameLookup, Qualifier
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.collectors import sample_containers
+from weave.diagnosis.facts import DOCKER_DNS
 from weave.diagnosis.findings.names import (
     DEFAULT_NAMESERVER,
     DnsResponse,
+    ResolvConf,
     ResolverFiles,
     add_unresponsive_servers,
     dns_resolution_findings,
@@ -29,6 +31,7 @@ from weave.diagnosis.findings.names import (
     other_project_findings,
     resolver_file_findings,
     search_list_findings,
+    select_docker_response,
 )
 from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.gather import names
@@ -49,6 +52,7 @@ from weave.diagnosis.trace.policy import NpcClient
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress, ip_address, is_address
 from weave.model.names import PeerName
+from weave.model.protocols import DNS_PORT
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError
 
@@ -205,16 +209,31 @@ class NameChecker:
                 address for address in map(ip_address, files.hosts_file_ips) if address.version == src.address.version
             ]
         else:
-            responses = await gather(
-                lambda server: self._reader.run_dns_probe(
-                    src, partial(names.resolve_as_stub_resolver, server, files.resolv_conf, name, src.address.version)
-                ),
-                files.resolv_conf.servers or [DEFAULT_NAMESERVER],
-            )
+            is_external = "." in name and not is_weave_dns_name(status, name)
+            query = partial(self._query, src, files.resolv_conf, name)
+            if is_external and await self._may_deny_docker_upstream(src, files.resolv_conf):
+                responses = [select_docker_response(await gather(query, files.resolv_conf.docker_upstream))]
+            else:
+                responses = await gather(query, files.resolv_conf.servers or [DEFAULT_NAMESERVER])
             steps, addresses = await self._evaluate_responses(status, src, name, dst, files, rows, responses)
         answer = NameLookup(src.address, name, tuple(sorted(set(addresses), key=int)))
         failure = add_unresponsive_servers(answer, files.resolv_conf, responses)
         return [adapt_fix_to_runtime(_add_lookup(step, answer, failure), src) for step in steps], addresses
+
+    async def _query(self, src: TraceEndpoint, conf: ResolvConf, name: str, server: str) -> DnsResponse:
+        resolve = partial(names.resolve_as_stub_resolver, server, conf, name, src.address.version)
+        return await self._reader.run_dns_probe(src, resolve)
+
+    async def _may_deny_docker_upstream(self, src: TraceEndpoint, conf: ResolvConf) -> bool:
+        """Return whether policy may deny the query that Docker's resolver forwards, which is not marked as a probe."""
+        if conf.servers != (DOCKER_DNS,) or conf.docker_container_upstream != conf.docker_upstream:
+            return False
+        servers = [
+            address for address in map(ip_address, conf.docker_upstream) if address.version == src.address.version
+        ]
+        return any(
+            await gather(lambda server: self._npc_client.may_deny(src.address, server, "udp", DNS_PORT), servers)
+        )
 
     async def _evaluate_responses(
         self,

@@ -129,9 +129,9 @@ def test_pods_that_ignore_the_probes_are_no_dead_network() -> None:
     assert run_check("", everywhere(edit_report=label_pods), LOST)["Findings"] == []
 
 
-def docker_dns(error: str) -> tuple[Change, Change]:
-    conf = parse_resolv_conf(f"nameserver {DOCKER_DNS}\n# ExtServers: [{FOREIGN_DNS}]\n")
-    responses = nameserver(DOCKER_DNS, lookup_error=error)
+def docker_dns(error: str, server: str = DOCKER_DNS, further: str = "") -> tuple[Change, Change]:
+    conf = parse_resolv_conf(f"nameserver {DOCKER_DNS}\n# ExtServers: [{FOREIGN_DNS} {further}]\n")
+    responses = nameserver(server, lookup_error=error)
     return h1(find_resolver_files=ResolverFiles(conf)), c1(
         query_nameserver=responses, routes={DOCKER_DNS: RouteLookup("lo")}
     )
@@ -142,8 +142,9 @@ def docker_dns(error: str) -> tuple[Change, Change]:
     [
         ("c1 example.com 80", weave_dns(lookup_error=TIMEOUT)),
         ("c1 example.com 80", *foreign_dns(FOREIGN_DNS, lookup_error=TIMEOUT)),
-        ("c1 example.com 80", *docker_dns(TIMEOUT)),
-        ("c1 example.com 80", *docker_dns("SERVFAIL")),
+        ("c1 example.com 80", *docker_dns(TIMEOUT, FOREIGN_DNS)),
+        ("c1 example.com 80", *docker_dns(TIMEOUT, further="host(127.0.0.53)")),
+        ("c1 example.com 80", *docker_dns("SERVFAIL", further="host(127.0.0.53)")),
         (TO_SERVICE, cluster(endpoint(), ports=DNS_PORTS), *SILENT_CLUSTER_DNS),
         ("shop/c1 db 80", cluster(endpoint(), ports=DNS_PORTS), *SILENT_CLUSTER_DNS),
     ],
@@ -301,3 +302,11 @@ def test_the_plain_check_resolves_a_weave_name_on_each_host(network: str, server
 )
 def test_a_query_that_is_answered_or_not_meant_for_weave_causes_no_finding(changes: Sequence[Change]) -> None:
     assert run_check("", *changes)["Findings"] == []
+
+
+@pytest.mark.parametrize(("is_allowed", "server"), [(True, DOCKER_DNS), (False, "192.168.1.20")])
+def test_docker_s_resolver_forwards_no_query_that_policy_denies(is_allowed: bool, server: str) -> None:
+    query = Mock(side_effect=nameserver(server))
+    policy = h2(**npc(kernel={"egress": {"allowed": is_allowed}}).readings)
+    run_check("c2 example.com 80", docker_upstream("192.168.1.20")[0], policy, c2(query_nameserver=query))
+    assert {call.args[0] for call in query.call_args_list} == {server}

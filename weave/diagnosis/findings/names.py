@@ -215,6 +215,12 @@ def dns_resolution_findings(
     ]
 
 
+def select_docker_response(upstream: Sequence[DnsResponse]) -> DnsResponse:
+    """Return what Docker's resolver makes of the responses of its upstream servers: it relays the first response."""
+    first = next((response for response in upstream if not response.is_unresponsive), upstream[0])
+    return replace(first, server=DOCKER_DNS)
+
+
 def add_unresponsive_servers(lookup: NameLookup, conf: ResolvConf, responses: Sequence[DnsResponse]) -> NameLookup:
     """Return a lookup with the servers on whose paths its first failed query may have been lost."""
     failed = next((response for response in responses if response.lookup_error not in ("", "NXDOMAIN")), None)
