@@ -154,6 +154,13 @@ def test_a_500_behind_a_login_stays_a_warning_without_a_cause(rows: Sequence[dic
     assert problems == [("site-application-error", WARNING)]
 
 
+@pytest.mark.parametrize(("rows", "names_server"), [([flow(DB)], True), ([], False)])
+def test_a_failing_application_has_its_working_servers_as_suspects(rows: list, names_server: bool) -> None:
+    [finding] = check(FAILING, flows(*rows))["Findings"]
+    assert finding["Code"] == "site-application-error"
+    assert ("and of blog/db, which it reaches" in finding["Remedy"]) == names_server
+
+
 def test_a_denied_client_that_does_not_fail_keeps_the_verdict_ok() -> None:
     report = check(waiting_for(H1.container_ip), flows(denial()))
     assert report["Verdict"]["State"] == "ok"

@@ -14,7 +14,8 @@ from weave.api import codes
 from weave.api.findings import ContainerRef, Finding, Qualifier
 from weave.api.severity import is_broken
 from weave.api.subjects import Directory
-from weave.diagnosis.findings.dependencies import FAILURES, SUSPECTS, WAITING, list_proxy_failures
+from weave.api.text.formatting import abbreviate_list
+from weave.diagnosis.findings.dependencies import FAILURES, MAX_LISTED, SUSPECTS, WAITING, list_proxy_failures
 from weave.diagnosis.judge.causes import as_cause_of
 from weave.diagnosis.observations import DependencyObservations
 from weave.diagnosis.results import CheckResult
@@ -71,13 +72,14 @@ def link_dependencies(
 ) -> list[Finding]:
     """Add the first error of each failed connection, and mark the symptoms of all its clients as explained."""
     dependencies = [dependency for dependency, _ in results]
-    failed, untested = [], []
+    failed, working, untested = [], [], []
     for dependency, result in results:
         client_ids = _list_clients([dependency.client_id], dependencies)
         if (error := _find_error(dependency, result)) is not None:
             failed.append(_FailedConnection(dependency, error, client_ids))
         else:
             untested += [finding for finding in result.findings if finding.has_code(codes.ADDRESS_NOT_TESTED)]
+            working += [dependency] if result.path_results else []
     failed.sort(key=lambda connection: (connection.is_inferred, -len(connection.client_ids)))
     linked, causes = list(findings), []
     for connection in failed:
@@ -100,7 +102,21 @@ def link_dependencies(
             for finding in linked
             if not (_is_repeated_by(finding, connection) or (finding in explained and finding.has_code(*WAITING)))
         ]
-    return [*causes, *_link_suspects(linked, dependencies), *untested]
+    linked = [_name_working_servers(finding, working) for finding in _link_suspects(linked, dependencies)]
+    return [*causes, *linked, *untested]
+
+
+def _name_working_servers(finding: Finding, working: Sequence[DependencyObservations]) -> Finding:
+    """Name the servers of an application that fails without a known cause. A probe does not log in to a server."""
+    if finding.explained_by or not finding.has_code(codes.SITE_APPLICATION_ERROR):
+        return finding
+    servers = sorted({row.server for row in working if row.client_id == _container_id(finding)})
+    if not servers:
+        return finding
+    listed = abbreviate_list(servers, MAX_LISTED)
+    return replace(
+        finding, remedy=f"{finding.remedy}, and of {listed}, which it reaches, but which may refuse its login"
+    )
 
 
 def _find_error(dependency: DependencyObservations, result: CheckResult) -> Finding | None:
