@@ -112,7 +112,7 @@ class Host(Node):
         network = NetworkView(
             presence=self._presence,
             nicknames=self.core.nicknames,
-            drained_hosts=lambda: [h.ip for h in self.site.hosts if h.is_drained and h.name in self.core.nicknames()],
+            drained_peers=lambda: [host.name for host in self.site.hosts if host.is_drained],
             observe=self._observe,
         )
         self.controller = NotifyController(

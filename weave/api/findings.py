@@ -151,6 +151,7 @@ class Finding:
     evidence: str = ""
     """The observation that supports the finding."""
     host: str = ""
+    """The unique nickname, as `weave.api.nicknames` defines it."""
     other_host: str = ""
     """The remote host, if the finding is about a link."""
     is_safe_to_fix: bool = False

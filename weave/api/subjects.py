@@ -1,12 +1,13 @@
 """Identify what findings are about, and `Evaluation`: the findings of all hosts before they are merged. No I/O.
 
-Collectors name a host as their messages do. `Directory` is the only place that turns such a name into a peer.
+Collectors name a host by its unique nickname. `Directory` is the only place that turns such a name into a peer.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.api.findings import NETWORK, ContainerRef, Finding, Scope, Subject
+from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import Report
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.api.workloads import compose_workload_of
@@ -18,7 +19,7 @@ class Directory:
     """The identities of the hosts and containers of one check."""
 
     peers: Mapping[str, PeerName] = field(default_factory=dict)
-    """By the name of a host in the findings."""
+    """By unique nickname."""
     workloads: Mapping[str, Subject] = field(default_factory=dict)
     """By container ID."""
 
@@ -62,25 +63,18 @@ class Evaluation:
     directory: Directory
 
 
-def build_directory(report: Report, display_names: Mapping[str, str]) -> Directory:
-    """Return the directory of a router. `display_names` has the unique name of each peer."""
-    pools = filter(None, (report["IPAM"], report["IPAM6"]))
-    peers = {row["Nickname"] or row["Peer"]: row["Peer"] for pool in pools for row in pool["Owners"]}
-    # A rebuilt host shares its nickname with its former peer. Findings mean the reachable peer.
-    known = sorted(
-        report["Router"]["Peers"], key=lambda row: (row["Reachable"], row["Name"] == report["Router"]["Name"])
-    )
-    peers |= {row["NickName"] or row["Name"]: row["Name"] for row in known}
-    peers |= {name: peer for peer, name in display_names.items()}
+def build_directory(report: Report) -> Directory:
+    """Return the directory of a router."""
+    peers = {nickname: PeerName(peer) for peer, nickname in list_unique_nicknames(report).items()}
     # A backend of an unreachable host, or one that is restarting, has no endpoint.
     workloads = {
-        row["ContainerID"]: Subject.of_workload(PeerName(peers[row["NickName"]]), row["Container"])
+        row["ContainerID"]: Subject.of_workload(peers[row["NickName"]], row["Container"])
         for site in report.get("Sites", ())
         for row in site["Backends"]
         if row["NickName"] in peers
     }
     workloads |= {container: subjects[0] for container, subjects in list_running_workloads(report).items()}
-    return Directory({name: PeerName(peer) for name, peer in peers.items()}, workloads)
+    return Directory(peers, workloads)
 
 
 def list_running_workloads(report: Report) -> dict[str, list[Subject]]:

@@ -13,10 +13,10 @@ from functools import partial
 
 import trio
 
+from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import Report
 from weave.config.settings import Settings
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
-from weave.diagnosis.findings.network import unique_peer_display_names
 from weave.diagnosis.gather.bundle import collect_bundle_files
 from weave.model.names import PeerName
 from weave.wire import Plain, WireError, expect_bytes, expect_int
@@ -42,18 +42,14 @@ class BundleCollector:
     async def collect_from_all_hosts(self) -> dict[str, Files]:
         """Return the files of this host and of all reachable hosts, by host."""
         report = self._build_report()
-        me = report["Router"]["Name"]
-        others = {
-            peer["Name"]: peer["NickName"]
-            for peer in report["Router"]["Peers"]
-            if peer["Reachable"] and peer["Name"] != me
-        }
-        hosts = {display_name: PeerName(name) for name, display_name in unique_peer_display_names(others).items()}
+        me, nicknames = report["Router"]["Name"], list_unique_nicknames(report)
+        others = (peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"] and peer["Name"] != me)
+        hosts = {nicknames[peer]: PeerName(peer) for peer in others}
         responses, missing = await call_all_hosts(
             hosts, lambda peer, _: self._fetch_remote_files(peer), HOST_DEADLINE_S
         )
         return {
-            report["Router"]["NickName"]: await self._collect_local_files(),
+            nicknames[me]: await self._collect_local_files(),
             **responses,
             **{host: {"missing.txt": f"{host} {why}\n"} for host, why in missing.items()},
         }

@@ -63,7 +63,7 @@ class DockerResolverChecker:
             )
             if client.address not in denied_ips and await self._may_query(client, conf):
                 groups.setdefault(upstreams, []).append(client)
-        findings = await self._probe(status.nickname, groups)
+        findings = await self._probe(status, groups)
         if denied := [client for client, _ in confs if client.address in denied_ips]:
             findings.append(codes.DNS_DENIED_BY_POLICY.finding(status.nickname, containers=_list_names(denied)))
         return findings
@@ -100,7 +100,9 @@ class DockerResolverChecker:
                 return False
         return True
 
-    async def _probe(self, host: str, groups: Mapping[tuple[Upstream, ...], Sequence[TraceEndpoint]]) -> list[Finding]:
+    async def _probe(
+        self, status: RouterStatus, groups: Mapping[tuple[Upstream, ...], Sequence[TraceEndpoint]]
+    ) -> list[Finding]:
         async def query(upstream: Upstream) -> DnsResponse:
             name = PUBLIC_NAME if ip_address(upstream.server).is_loopback else LOCAL_NAME
             job = partial(names.query_nameserver, upstream.server, [name], 4)
@@ -115,22 +117,22 @@ class DockerResolverChecker:
             responses = [response_by_upstream[upstream] for upstream in upstreams]
             routed = [response for response in responses if not response.is_server_unroutable]  # as on an isolated LAN
             if are_all_unresponsive(routed):
-                findings += await self._report_outage(host, routed, clients)
+                findings += await self._report_outage(status, routed, clients)
         return findings
 
     async def _report_outage(
-        self, host: str, responses: Sequence[DnsResponse], clients: Sequence[TraceEndpoint]
+        self, status: RouterStatus, responses: Sequence[DnsResponse], clients: Sequence[TraceEndpoint]
     ) -> list[Finding]:
         servers = [response.server for response in responses]
         container_ids = {client.container.container_id for client in clients if client.container is not None}
         outage = codes.DNS_DOCKER_UPSTREAM_FAILED.finding(
-            host,
+            status.nickname,
             container=_list_names(clients),
             name="external names",
             upstream=", ".join(servers),
             failure=responses[0].lookup_error,
         ).affecting(*container_ids)
-        if await self._have_used_names(host, container_ids):
+        if await self._have_used_names(status.configured_nicknames[status.peer_name], container_ids):
             return [outage]
         files = await trio.to_thread.run_sync(names.find_resolver_files, HOST_NETNS, ())
         host_servers = files.resolv_conf.servers if files else ()

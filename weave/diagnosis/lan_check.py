@@ -26,7 +26,7 @@ from weave.diagnosis.judge.path_verdict import HOST_STEPS
 from weave.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace
 from weave.diagnosis.prober import ContainerProber
 from weave.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
-from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.status import Peer, RouterStatus
 from weave.diagnosis.trace import messages
 from weave.diagnosis.trace.endpoints import (
     TraceEndpoint,
@@ -37,8 +37,6 @@ from weave.diagnosis.trace.endpoints import (
 )
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
-from weave.mesh.service import MeshService
-from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError
@@ -57,14 +55,13 @@ class LanPathChecker:
 
     def __init__(
         self,
-        mesh: MeshService,
         calls: RpcChannel,
         paths: PathChecker,
         prober: ContainerProber,
         tracer: Tracer,
         status: Callable[[], RouterStatus],
     ) -> None:
-        self._mesh, self._calls, self._status = mesh, calls, status
+        self._calls, self._status = calls, status
         self._paths, self._prober, self._tracer = paths, prober, tracer
 
     async def check(self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[TracedFlow]) -> PathCheckResult:
@@ -79,11 +76,9 @@ class LanPathChecker:
         ingress = (find_bridge_endpoint(status, owner, backends[0] if backends else dst) if owner else None) or dst
         hosts = {endpoint.host for endpoint in backends}
         senders = [
-            peer
-            for peer in self._mesh.core.peers()
-            if peer.reachable and peer.nickname not in ({owner} if owner else hosts)
+            peer for peer in status.peers if peer.is_reachable and peer.nickname not in ({owner} if owner else hosts)
         ]  # these would receive their own probes
-        for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_self))[:MAX_SENDERS]:
+        for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_local))[:MAX_SENDERS]:
             send = partial(self._probe_from_peer, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [
                 await send(flows[0]),
@@ -222,7 +217,7 @@ class LanPathChecker:
         return await gather(follow, [endpoint for endpoint in traced if endpoint.overlay_endpoint])
 
     async def _probe_from_peer(
-        self, peer: PeerView, dst: TraceEndpoint, ingress: TraceEndpoint, flow: TracedFlow
+        self, peer: Peer, dst: TraceEndpoint, ingress: TraceEndpoint, flow: TracedFlow
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
         request = {
@@ -234,7 +229,7 @@ class LanPathChecker:
         async with self._paths.probe_concurrency_limiter:
             with trio.move_on_after(TIMEOUT_S), suppress(WireError):
                 body = await (
-                    self.handle_probe_request(request) if peer.is_self else self._calls.call(peer.name, request)
+                    self.handle_probe_request(request) if peer.is_local else self._calls.call(peer.name, request)
                 )
                 for packets in messages.decode_probe_results(body):
                     return packets, messages.decode_address(body.get("f"))

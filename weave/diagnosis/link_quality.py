@@ -106,8 +106,8 @@ async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[
 def choose_ping_targets(status: RouterStatus, *, is_initiator: bool) -> dict[IPAddress, str]:
     """Map overlay IP to nickname for each host to probe. Only reachable hosts in the bridge's subnets qualify."""
     subnets = [address.network for address in status.bridge.addresses]
-    remaining = {
-        peer.name: peer.display_name
+    remaining: dict[str, str] = {
+        peer.name: peer.nickname
         for peer in status.peers
         if peer.is_reachable and peer.name != status.peer_name and (is_initiator or status.peer_name < peer.name)
     }

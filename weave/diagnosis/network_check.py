@@ -31,12 +31,7 @@ from weave.diagnosis.findings.absent_containers import absent_container_findings
 from weave.diagnosis.findings.dependencies import has_running_client
 from weave.diagnosis.findings.mesh import hosts_possibly_off_on_purpose, mesh_findings, unreachable_hosts
 from weave.diagnosis.findings.names import stale_record_findings
-from weave.diagnosis.findings.network import (
-    observe_usage,
-    policy_denial_findings,
-    summarise_mesh_size,
-    unique_peer_display_names,
-)
+from weave.diagnosis.findings.network import observe_usage, policy_denial_findings, summarise_mesh_size
 from weave.diagnosis.findings.underlay import (
     default_route_findings,
     duplicate_address_findings,
@@ -61,7 +56,7 @@ from weave.diagnosis.vip_check import probe_virtual_servers
 from weave.errors import WeaveError
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
-from weave.model.names import PeerName
+from weave.model.names import PeerName, disambiguate_nicknames
 from weave.system.concurrency import gather
 from weave.wire import Plain, expect_list, expect_str
 
@@ -146,9 +141,9 @@ class NetworkChecker:
 
         async def read(peer: Peer) -> list[Finding]:
             with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the symptoms are reported without a cause
-                if peer.name == status.peer_name:
+                if peer.is_local:
                     return await self._check_settings(status)
-                body = await self._rpc.call(PeerName(peer.name), {"o": "host", "v": FINDINGS_FORMAT, "s": True})
+                body = await self._rpc.call(peer.name, {"o": "host", "v": FINDINGS_FORMAT, "s": True})
                 return decode_findings(body, peer.nickname)
             return []
 
@@ -179,13 +174,10 @@ class NetworkChecker:
         )
 
     async def _query_containers(self, request: Mapping[str, Plain], peers: Sequence[Peer]) -> list[Finding]:
-        status = self._cached_status()
-
         async def ask(peer: Peer) -> list[Finding]:
             with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the caller reports the name as unknown
-                is_local = peer.name == status.peer_name
                 body = await (
-                    self.handle_container_request(request) if is_local else self._rpc.call(PeerName(peer.name), request)
+                    self.handle_container_request(request) if peer.is_local else self._rpc.call(peer.name, request)
                 )
                 return decode_findings(body, peer.nickname)
             return []
@@ -301,9 +293,8 @@ class NetworkChecker:
                 local.extend([*await denials(), *findings, *batch.failures])
                 addresses.extend(probed)
 
-        reachable = [peer for peer in self._mesh.core.peers() if peer.reachable]
-        targets = [peer for peer in reachable if not peer.is_self]
-        display_names = unique_peer_display_names({peer.name: peer.nickname for peer in reachable})
+        outdated = self._list_outdated_hosts()
+        targets = [peer for peer in status.peers if peer.is_reachable and not (peer.is_local or peer.name in outdated)]
         must_restart: list[str] = []
 
         async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
@@ -317,9 +308,7 @@ class NetworkChecker:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
             replies, missing = await call_all_hosts(
-                {display_names[peer.name]: peer.name for peer in targets if not _is_outdated(peer)},
-                query_host,
-                TIMEOUT_S + EXTRA_TIMEOUT_S,
+                {peer.nickname: peer.name for peer in targets}, query_host, TIMEOUT_S + EXTRA_TIMEOUT_S
             )
         unresponsive = sorted(missing)
         responses = {name: reply for name, reply in sorted(replies.items()) if reply is not None}
@@ -336,7 +325,7 @@ class NetworkChecker:
             *default_route_findings(status.vip_owners, all_settings),
             *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
             *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in sorted(must_restart)),
-            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in self._list_outdated_hosts()),
+            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in sorted(outdated.values())),
         ]
         checked, unused = [host, *responses], hosts_possibly_off_on_purpose(status)
         return NetworkObservations(
@@ -352,11 +341,11 @@ class NetworkChecker:
             usage=observe_usage(status, self._components.virtual_servers()),
         )
 
-    def _list_outdated_hosts(self) -> list[str]:
+    def _list_outdated_hosts(self) -> dict[PeerName, str]:
         """Return the older hosts that no handshake has refused: those behind a 3.1.0 router, or in another cluster."""
         meshes = filter(None, (self._mesh, self._mesh.inter_cluster_mesh))
         peers = [peer for mesh in meshes for peer in mesh.core.peers() if peer.reachable and _is_outdated(peer)]
-        return sorted(unique_peer_display_names({peer.name: peer.nickname for peer in peers}).values())
+        return disambiguate_nicknames({peer.name: peer.nickname for peer in peers}, reachable=())
 
     async def _query_host(self, peer: PeerName, host: str, *, probes_workloads: bool) -> HostCheckResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""

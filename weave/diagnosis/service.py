@@ -16,7 +16,7 @@ from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.findings import UNCLASSIFIED, Finding
 from weave.api.report import Report
 from weave.api.samples import Sample, SampleKind
-from weave.api.subjects import Directory, Evaluation, build_directory
+from weave.api.subjects import Evaluation, build_directory
 from weave.api.text.completion import reject_secondary_ips
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
@@ -37,7 +37,6 @@ from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
 from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
-from weave.diagnosis.findings.network import unique_peer_display_names
 from weave.diagnosis.findings.sites import backend_findings, list_backends_by_site
 from weave.diagnosis.guest_bridge_check import check_guest_bridges
 from weave.diagnosis.host_check import HostChecker
@@ -58,7 +57,7 @@ from weave.diagnosis.results import trace_to_json
 from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
 from weave.diagnosis.site_probes import observe_proxy_vips, observe_sites
 from weave.diagnosis.startup_check import StartupChecker
-from weave.diagnosis.status import RouterStatus, parse_status
+from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import flow_with_target_port, parse_flow
@@ -116,7 +115,7 @@ class DiagnosisService:
         prober = ContainerProber(linked, calls, reader, self._capture_server, components, probe_log)
         self._name_checker = names = NameChecker(reader, policy, calls)
         self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
-        self._lan_checker = LanPathChecker(mesh, calls, paths, prober, self.tracer, status)
+        self._lan_checker = LanPathChecker(calls, paths, prober, self.tracer, status)
         addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
         kube_services = KubeServiceChecker(is_in_pod=settings.is_in_pod)
         queries = QueryChecker(names, addresses, kube_services, components)
@@ -152,7 +151,7 @@ class DiagnosisService:
             workload_probes={
                 "Docker's resolver": DockerResolverChecker(reader, policy, flows).check,
                 "the pod network": cluster.check_pod_network,
-                "the egress rules": EgressChecker(mesh, calls, reader, prober, self.tracer).check,
+                "the egress rules": EgressChecker(calls, reader, prober, self.tracer).check,
             },
             flows=flows,
             components=components,
@@ -171,7 +170,6 @@ class DiagnosisService:
         )
         self._address_checker, self._components = addresses, components
         self._ingress_checker = IngressChecker(
-            mesh=mesh,
             calls=calls,
             status=status,
             reader=reader,
@@ -313,7 +311,9 @@ class DiagnosisService:
 
     async def _observe_network_and_sites(self) -> NetworkObservations:
         started_at = trio.current_time()
-        directory = _build_directory(self._cached_status())
+        report = self._cached_status().raw_report
+        assert report is not None
+        directory = build_directory(report)
         sites: list[SiteObservations] = []
         ingress: list[IngressProbe] = []
 
@@ -361,9 +361,3 @@ class DiagnosisService:
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
         return await self._npc_client.list_policies_selecting_ip(address)
-
-
-def _build_directory(status: RouterStatus) -> Directory:
-    assert status.raw_report is not None
-    reachable = {peer.name: peer.nickname for peer in status.peers if peer.is_reachable}
-    return build_directory(status.raw_report, unique_peer_display_names(reachable))

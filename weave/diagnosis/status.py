@@ -1,5 +1,6 @@
 """`RouterStatus`: the parts of a router's report that the diagnosis evaluates, parsed once. No I/O.
 
+Each nickname is unique (`weave.api.nicknames`), so it identifies a host.
 The IPs of endpoints and DNS records stay strings, because parsing thousands of IPs is slow.
 """
 
@@ -8,6 +9,7 @@ from dataclasses import dataclass, field
 
 from weave.api.check import parse_finding
 from weave.api.findings import Finding
+from weave.api.nicknames import list_configured_nicknames, list_unique_nicknames
 from weave.api.presence import HostState, state_of
 from weave.api.report import (
     MODE_NONE,
@@ -26,6 +28,7 @@ from weave.api.text.hosts import EXPOSE
 from weave.api.workloads import compose_workload_of
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, ip_network, parse_host_ip
 from weave.model.connection_failures import ConnectionFailure
+from weave.model.names import PeerName
 from weave.model.networks import Siblings
 
 
@@ -33,17 +36,13 @@ from weave.model.networks import Siblings
 class Peer:
     """A peer of the mesh, which may be this router."""
 
-    name: str
+    name: PeerName
     nickname: str
+    is_local: bool
     is_reachable: bool
     local_ip_seen_by_peer: IPAddress | None
     """This host's IP in its mesh connection with the peer, as the peer sees it."""
     state: HostState = HostState.UP
-
-    @property
-    def display_name(self) -> str:
-        """Return the nickname, or else the peer name."""
-        return self.nickname or self.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,11 +77,6 @@ class PeerLink:
     rtt_ms: float | None = None
     loss_percent: float | None = None
     """None if the link is not measured, as for plain VXLAN."""
-
-    @property
-    def display_name(self) -> str:
-        """Return the peer's nickname, or else its name."""
-        return self.nickname or self.peer
 
     @property
     def is_tunnel_up(self) -> bool:
@@ -254,6 +248,8 @@ class RouterStatus:
     """The nicknames of the drained hosts, whether they are reachable or not."""
     warnings: Sequence[Finding] = ()
     peers: Sequence[Peer] = ()
+    configured_nicknames: Mapping[str, str] = field(default_factory=dict)
+    """By peer name. Several hosts may have the same."""
     revoked_peers: Collection[str] = ()
     connections: Sequence[MeshConnection] = ()
     links: Sequence[PeerLink] = ()
@@ -282,22 +278,24 @@ class RouterStatus:
 def parse_status(report: Report) -> RouterStatus:
     """Parse the report of a router."""
     router, bridge, dns = report["Router"], report["Bridge"], report["DNS"]
+    nicknames = list_unique_nicknames(report)
     return RouterStatus(
         peer_name=router["Name"],
-        nickname=router["NickName"],
+        nickname=nicknames.get(router["Name"], router["NickName"]),
         bridge=Bridge(bridge["Name"], bridge["MTU"], [*map(ip_interface, bridge["Addresses"])]),
         control_port=router["Port"],
         is_ready=report["Ready"],
         is_isolated=router["Isolated"],
         drained_hosts=report.get("Drained", ()),
         warnings=[*map(parse_finding, router["Findings"])],
-        peers=[_parse_peer(row, router["Name"]) for row in router["Peers"]],
+        peers=[_parse_peer(row, nicknames[row["Name"]], router["Name"]) for row in router["Peers"]],
+        configured_nicknames=list_configured_nicknames(report),
         revoked_peers=report.get("Revoked", ()),
-        connections=[*map(_parse_connection, router["Connections"])],
-        links=[*map(_parse_link, report["Links"])],
-        endpoints=[*map(parse_endpoint, report["Endpoints"])],
+        connections=[_parse_connection(row, nicknames) for row in router["Connections"]],
+        links=[_parse_link(row, nicknames) for row in report["Links"]],
+        endpoints=[parse_endpoint(row, nicknames) for row in report["Endpoints"]],
         dns=None if dns is None else _parse_dns(dns),
-        ipam_statuses=[parse_ipam(ipam) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None],
+        ipam_statuses=[parse_ipam(ipam, nicknames) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None],
         vip_owners={ip_address(vip["Address"]): vip["Holder"] for vip in report["Outside"]},
         egress_ips=[
             EgressIp(
@@ -317,21 +315,21 @@ def parse_status(report: Report) -> RouterStatus:
     )
 
 
-def parse_endpoint(row: EndpointReport) -> Endpoint:
-    """Parse one endpoint of a report."""
+def parse_endpoint(row: EndpointReport, nicknames: Mapping[str, str] = frozendict()) -> Endpoint:
+    """Parse one endpoint of a report. `nicknames` has the unique nicknames, and lacks the hosts of other clusters."""
     return Endpoint(
         row["ContainerID"],
         row["Interface"],
         row["MAC"],
         row["Addresses"],
         row["Peer"],
-        row["NickName"],
+        nicknames.get(row["Peer"], row["NickName"]),
         row["Local"],
         row["Labels"],
     )
 
 
-def parse_ipam(ipam: IpamReport) -> IpamStatus:
+def parse_ipam(ipam: IpamReport, nicknames: Mapping[str, str] = frozendict()) -> IpamStatus:
     """Parse the IPAM section of a report."""
     return IpamStatus(
         status_code=ipam["Code"],
@@ -341,7 +339,9 @@ def parse_ipam(ipam: IpamReport) -> IpamStatus:
         consensus=_parse_consensus(ipam["Paxos"]),
         ring=[RingEntry(row["Token"], row["Size"], row["Nickname"] or row["Peer"]) for row in ipam["Entries"]],
         owners=[
-            RangeOwner(row["Peer"], row["Nickname"] or row["Peer"], row["IPs"], row["Reachable"])
+            RangeOwner(
+                row["Peer"], nicknames.get(row["Peer"]) or row["Nickname"] or row["Peer"], row["IPs"], row["Reachable"]
+            )
             for row in ipam["Owners"]
         ],
         pending_request_subnets=ipam["PendingSubnets"],
@@ -355,19 +355,26 @@ def _parse_consensus(paxos: PaxosReport | None) -> IpamConsensusStatus | None:
     return None if paxos is None else IpamConsensusStatus(paxos["KnownNodes"], paxos["Quorum"])
 
 
-def _parse_peer(row: PeerReport, local_name: str) -> Peer:
+def _parse_peer(row: PeerReport, nickname: str, local_name: str) -> Peer:
     local_ips = (
         parse_host_ip(connection["Address"]) for connection in row["Connections"] if connection["Name"] == local_name
     )
-    return Peer(row["Name"], row["NickName"], row["Reachable"], next(local_ips, None), state_of(row))
+    return Peer(
+        PeerName(row["Name"]),
+        nickname,
+        row["Name"] == local_name,
+        row["Reachable"],
+        next(local_ips, None),
+        state_of(row),
+    )
 
 
-def _parse_connection(row: ConnectionReport) -> MeshConnection:
+def _parse_connection(row: ConnectionReport, nicknames: Mapping[str, str]) -> MeshConnection:
     failure = row.get("Failure")
     return MeshConnection(
         row["Address"],
         parse_host_ip(row["Address"]),
-        row["NickName"] or "",
+        nicknames.get(row["Name"] or "") or row["NickName"] or "",
         row["Outbound"],
         row["State"],
         None if failure is None else ConnectionFailure(failure["Cause"], failure["Code"], failure["Remedy"]),
@@ -375,11 +382,11 @@ def _parse_connection(row: ConnectionReport) -> MeshConnection:
     )
 
 
-def _parse_link(row: LinkReport) -> PeerLink:
+def _parse_link(row: LinkReport, nicknames: Mapping[str, str]) -> PeerLink:
     quality = row["Quality"]
     return PeerLink(
         row["Peer"],
-        row["NickName"],
+        nicknames.get(row["Peer"]) or row["NickName"] or row["Peer"],
         row["Mode"],
         parse_host_ip(row["Address"]),
         row["Address"],

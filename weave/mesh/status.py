@@ -17,7 +17,7 @@ from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.peers import LocalPeer
 from weave.mesh.routing.network import MeshTopologyView
 from weave.mesh.views import BroadcastRoute, ChannelView, ConnectionView, PeerView, UnicastRoute
-from weave.model.names import PeerName
+from weave.model.names import PeerName, disambiguate_nicknames
 
 
 class MeshStatus:
@@ -97,6 +97,10 @@ class MeshStatus:
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all known peers."""
         return self._topology_view.nicknames()
+
+    def unique_nicknames(self) -> dict[PeerName, str]:
+        """Return the names that identify all known peers in reports and findings."""
+        return disambiguate_nicknames(self.nicknames(), self._topology_view.reachable_peers)
 
     def connections(self) -> list[ConnectionView]:
         """Return the connections of this peer, the oldest first."""

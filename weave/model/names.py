@@ -5,6 +5,8 @@ A name is used for display and sorting. A peer's identity is its public key, fro
 """
 
 import re
+from collections import Counter
+from collections.abc import Collection, Mapping
 from typing import NewType
 
 from weave.errors import LocalError, RemoteError
@@ -40,3 +42,17 @@ def parse_peer_name(text: str) -> PeerName:
     if not is_peer_name(lowered):
         raise LocalError(f"{text!r} is not a peer name; it should look like 7a:9f:eb:b6:0c:6e")
     return PeerName(lowered)
+
+
+def disambiguate_nicknames[Peer: str](nicknames: Mapping[Peer, str], reachable: Collection[Peer]) -> dict[Peer, str]:
+    """Return a unique name for each peer: its nickname, followed by its peer name if another peer has that nickname.
+
+    An unreachable peer does not count against a reachable peer, so a rebuilt host keeps its plain nickname.
+    """
+    among_all = Counter(nicknames.values())
+    among_reachable = Counter(nickname for peer, nickname in nicknames.items() if peer in reachable)
+    unique = {}
+    for peer, nickname in nicknames.items():
+        counts = among_reachable if peer in reachable else among_all
+        unique[peer] = f"{nickname} ({peer})" if nickname and counts[nickname] > 1 else nickname or peer
+    return unique

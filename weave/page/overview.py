@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from weave.api.networks import NetworkReport
+from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import DnsRecordReport, EndpointReport, Report
 from weave.api.services import count_backends, describe_backends
 from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
@@ -165,15 +166,9 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
 
 def _down_since_by_host(report: Report, now: float) -> dict[str, int]:
     """Return the Unix time at which each unreachable host was lost, by nickname."""
-    nicknames = {
-        owner["Peer"]: owner["Nickname"]
-        for ipam in (report["IPAM"], report["IPAM6"])
-        if ipam
-        for owner in ipam["Owners"]
-    }
-    nicknames |= {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
+    nicknames = list_unique_nicknames(report)
     seconds = report["Router"]["SecondsUnreachable"]
-    return {nicknames[peer] or peer: round(now - seconds[peer]) for peer in seconds if peer in nicknames}
+    return {nicknames[peer]: round(now - seconds[peer]) for peer in seconds if peer in nicknames}
 
 
 def _group_by_container(members: Sequence[tuple[EndpointReport, ContainerWorkload]]) -> list[ContainerInterfaces]:

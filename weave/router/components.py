@@ -111,7 +111,7 @@ class RouterComponents:
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller, ports.controller),
             via.build(core, balancer.controller),
             sites.build(core, balancer.controller, vips.controller),
-            notify.build(core, self.report, self._evaluate_network, vips.controller.controller.drained_hosts),
+            notify.build(core, self.report, self._evaluate_network, vips.controller.controller.drained_peers),
         )
         self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
         self.secondary_interfaces = secondary.controller.interfaces

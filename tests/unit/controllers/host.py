@@ -70,6 +70,8 @@ class FakeMesh:
     def nicknames(self) -> dict[PeerName, str]:
         return {ME: "h1"}
 
+    unique_nicknames = nicknames
+
     def check_publishable(self, channel: str, key: bytes, value: bytes | None) -> None:
         """Have room for whatever comes."""
 

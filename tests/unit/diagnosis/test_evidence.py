@@ -19,7 +19,7 @@ from weave.diagnosis.status import EgressIp, Peer, RouterStatus, parse_status
 
 VIP, BACKEND = ip_address("192.0.2.50"), ip_address("10.40.0.1")
 TWO_HOSTS = parse_status(report())
-STATUS = replace(TWO_HOSTS, peers=[*TWO_HOSTS.peers, Peer("x", "h3", True, None)])
+STATUS = replace(TWO_HOSTS, peers=[*TWO_HOSTS.peers, Peer("x", "h3", False, True, None)])
 SETTINGS = [
     codes.PEER_UNROUTABLE.finding("h1", other_host="h2", host="h2", error="", remote=""),
     codes.PEER_MISROUTED.finding("h1", other_host="h2", host="h2", device="tun0", on_link="", remote=""),

@@ -276,8 +276,8 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     ),
     (
         same_names,
-        "doubt mesh: 2 hosts have the nickname h2, so their findings are ambiguous; start each router with a "
-        "unique --nickname",
+        "doubt mesh: 2 hosts have the nickname h2, so options such as --publish select none of them; start each "
+        "router with a unique --nickname",
     ),
     (
         mistyped,

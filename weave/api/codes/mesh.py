@@ -91,7 +91,7 @@ RANGE_OWNER_REVOKED = Risk(
 NICKNAME_DUPLICATE = Risk(
     "nickname-duplicate",
     "mesh",
-    "{hosts} hosts have the nickname {peer}, so their findings are ambiguous",
+    "{hosts} hosts have the nickname {peer}, so options such as --publish select none of them",
     remedy="start each router with a unique --nickname",
     router_option="--nickname",
 )
@@ -222,7 +222,7 @@ CONNECTIONS_DENIED = Note(
     "connections-denied",
     "policy",
     "network policy has denied connections between {pairs} of endpoints, such as {pair} {protocol}/{port}{reason}",
-    remedy="this includes denied probes. To list the connections, run",
+    remedy="to list the connections, run",
     fix_command="weave flows --denied",
 )
 TC_FILTER = Risk(

@@ -3,6 +3,7 @@
 from collections import Counter
 from typing import Literal, TypedDict
 
+from weave.api.nicknames import list_unique_nicknames
 from weave.api.presence import state_of
 from weave.api.report import MODE_NONE, PLAIN, LinkReport, PeerReport, Report
 from weave.model.addresses import parse_host_ip
@@ -55,12 +56,18 @@ def host_rows(report: Report, containers: Counter[str] | None = None) -> list[Ho
     if containers is None:
         containers = count_containers_by_peer(report)
     peers = sorted(report["Router"]["Peers"], key=lambda peer: (peer["Name"] != me, peer["NickName"], peer["Name"]))
-    return [_build_host_row(report, peer, links.get(peer["Name"]), containers[peer["Name"]]) for peer in peers]
+    nicknames = list_unique_nicknames(report)
+    return [
+        _build_host_row(report, peer, nicknames[peer["Name"]], links.get(peer["Name"]), containers[peer["Name"]])
+        for peer in peers
+    ]
 
 
-def _build_host_row(report: Report, peer: PeerReport, link: LinkReport | None, containers: int) -> HostRow:
+def _build_host_row(
+    report: Report, peer: PeerReport, nickname: str, link: LinkReport | None, containers: int
+) -> HostRow:
     row: HostRow = {
-        "Name": peer["NickName"] or peer["Name"],
+        "Name": nickname,
         "Address": _peer_underlay_address(report, peer),
         "State": "this host",
         "Presence": state_of(peer).value,

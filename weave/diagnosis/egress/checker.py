@@ -17,7 +17,7 @@ from weave.diagnosis.gather import kernel
 from weave.diagnosis.judge.path_verdict import PORT_RULES, list_faults
 from weave.diagnosis.prober import ContainerProber
 from weave.diagnosis.results import HTTP_PROXY_PORT, TwoWayTrace
-from weave.diagnosis.status import EgressIp, RouterStatus
+from weave.diagnosis.status import EgressIp, Peer, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, find_bridge_endpoint, named_endpoint_at
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.messages import decode_address
@@ -25,8 +25,6 @@ from weave.diagnosis.trace.path import TracedFlow, traces_to_run_on_gateway
 from weave.diagnosis.trace.tracer import Tracer
 from weave.diagnosis.vip_check import DEADLINE_S, MAX_ADDRESSES
 from weave.errors import WeaveError
-from weave.mesh.service import MeshService
-from weave.mesh.views import PeerView
 from weave.model.addresses import ip_address
 from weave.nft.egress_probes import DESTINATIONS, LAN_PORT, PORT
 from weave.system.concurrency import gather
@@ -50,10 +48,7 @@ class UntestableRuleError(WeaveError):
 class EgressChecker:
     """Sends a packet from a selected container, and asks the gateway which source that packet had after SNAT."""
 
-    def __init__(
-        self, mesh: MeshService, calls: RpcChannel, reader: KernelStateReader, prober: ContainerProber, tracer: Tracer
-    ) -> None:
-        self._mesh = mesh
+    def __init__(self, calls: RpcChannel, reader: KernelStateReader, prober: ContainerProber, tracer: Tracer) -> None:
         self._rpc = calls
         self._reader = reader
         self._prober = prober
@@ -93,7 +88,7 @@ class EgressChecker:
         ]
 
     async def _probe_rule(self, status: RouterStatus, rule: EgressIp, clients: list[TraceEndpoint]) -> list[Finding]:
-        gateway = self._find_gateway(rule)
+        gateway = _find_gateway(status, rule)
         dst, flow = await self._choose_destination(status, gateway, clients[0])
         src = await self._choose_sender(status, rule, clients, dst, flow)
         probes = await self._send_probes(status, gateway, src, dst, flow)
@@ -135,16 +130,8 @@ class EgressChecker:
             if step.has_code(codes.FIREWALL_DROPS_ROUTED)
         ]
 
-    def _find_gateway(self, rule: EgressIp) -> PeerView:
-        peers = [
-            peer for peer in self._mesh.core.peers() if peer.reachable and rule.owner in (peer.nickname, peer.name)
-        ]
-        if len(peers) != 1:
-            raise UntestableRuleError(f"the router of {rule.owner} is unreachable, or its nickname is ambiguous")
-        return peers[0]
-
     async def _choose_destination(
-        self, status: RouterStatus, gateway: PeerView, client: TraceEndpoint
+        self, status: RouterStatus, gateway: Peer, client: TraceEndpoint
     ) -> tuple[TraceEndpoint, TracedFlow]:
         """Choose an address beyond the default route. If neither host has such a route, choose one on the LAN."""
         version = client.address.version
@@ -186,7 +173,7 @@ class EgressChecker:
         return dst.address.version == 4 and self._reader.find_foreign_interface(client, dst, route) is not None
 
     async def _send_probes(
-        self, status: RouterStatus, gateway: PeerView, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
+        self, status: RouterStatus, gateway: Peer, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> EgressProbes:
         bridge = find_bridge_endpoint(status, gateway.nickname, src)
         sent, ports = await self._prober.probe_through_gateway(src, bridge, dst.address, flow)
@@ -199,8 +186,8 @@ class EgressChecker:
             source_at_client_host=read_snat_source(src.address.version, ports),
         )
 
-    async def _call(self, status: RouterStatus, gateway: PeerView, request: Mapping[str, Plain]) -> Body:
-        if gateway.is_self:
+    async def _call(self, status: RouterStatus, gateway: Peer, request: Mapping[str, Plain]) -> Body:
+        if gateway.is_local:
             return await handle_gateway_request(status, request)
         return await self._rpc.call(gateway.name, request)
 
@@ -215,6 +202,13 @@ def _list_local_clients(status: RouterStatus) -> Sequence[tuple[EgressIp, list[T
             selected = [address for address in addresses if address.version == version][:MAX_CANDIDATES]
             jobs.append((rule, [named_endpoint_at(status, address) for address in selected]))
     return jobs
+
+
+def _find_gateway(status: RouterStatus, rule: EgressIp) -> Peer:
+    for peer in status.peers:
+        if peer.is_reachable and peer.nickname == rule.owner:
+            return peer
+    raise UntestableRuleError(f"the router of {rule.owner} is unreachable")
 
 
 def _has_ipv4_clients(rule: EgressIp) -> bool:

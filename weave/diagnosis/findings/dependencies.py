@@ -45,6 +45,8 @@ class UsedServer:
     """A TCP port of a workload, a container or an address that a client has connected to."""
 
     name: str
+    host: str
+    """The host on which the server last ran; empty for an external server."""
     flows: Sequence[FlowReport]
     """The latest first."""
     own_flows: Sequence[FlowReport]
@@ -59,11 +61,6 @@ class UsedServer:
     def address(self) -> str:
         """Return the IP that was last used."""
         return self.flows[0]["To"]["Address"]
-
-    @property
-    def host(self) -> str:
-        """Return the host on which the server last ran; empty for an external server."""
-        return self.flows[0]["To"]["NickName"]
 
     @property
     def is_external(self) -> bool:
@@ -97,10 +94,13 @@ def list_used_servers(status: RouterStatus, client: ContainerRef, flows: Iterabl
         name = server.get("Workload") or workloads.get(server["ContainerID"]) or server["Name"]
         if name != client.workload:
             groups.setdefault((name, flow["Port"]), []).append(flow)
-    return [
-        UsedServer(name, group, [flow for flow in group if flow["From"]["ContainerID"] == client.container_id])
-        for (name, _), group in groups.items()
-    ]
+    hosts = {row.container_id: row.nickname for row in status.endpoints if not row.is_host}  # a flow has no peer name
+    servers = []
+    for (name, _), group in groups.items():
+        host = hosts.get(group[0]["To"]["ContainerID"], group[0]["To"]["NickName"])
+        own_flows = [flow for flow in group if flow["From"]["ContainerID"] == client.container_id]
+        servers.append(UsedServer(name, host, group, own_flows))
+    return servers
 
 
 def _shows_dependency(flow: FlowReport) -> bool:

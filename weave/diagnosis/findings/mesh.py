@@ -105,7 +105,7 @@ def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:
 def unreachable_hosts(status: RouterStatus) -> list[str]:
     """Return the unreachable hosts that were not removed."""
     return [
-        *(peer.display_name for peer in peers_excluding_removed(status) if not peer.is_reachable),
+        *(peer.nickname for peer in peers_excluding_removed(status) if not peer.is_reachable),
         *(
             owner.display_name
             for owner in _range_owners_not_in_topology(status)
@@ -120,7 +120,7 @@ def hosts_possibly_off_on_purpose(status: RouterStatus) -> set[str]:
     A router that has reached no peer since its start does not know the containers of the hosts in its IPAM ring.
     """
     in_use = {endpoint.peer for endpoint in status.endpoints if not endpoint.is_host}
-    needed = {peer.display_name for peer in status.peers if peer.name in in_use and not peer.is_reachable}
+    needed = {peer.nickname for peer in status.peers if peer.name in in_use and not peer.is_reachable}
     reaches_no_peer = not any(peer.is_reachable and peer.name != status.peer_name for peer in status.peers)
     needed |= {
         owner.display_name for owner in _range_owners_not_in_topology(status) if reaches_no_peer or owner.peer in in_use
@@ -156,17 +156,17 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
         ]
         failing = [pair for pair in failing if pair not in causes]
         if _is_replaced(status, peer):
-            yield _replaced_peer_finding(peer.nickname, peer.name, unused)
+            yield _replaced_peer_finding(status, peer.name, peer.nickname, unused)
             continue
-        unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name).qualified_if(
-            peer.display_name in unused, Qualifier.UNUSED
+        unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.nickname, peer=peer.nickname).qualified_if(
+            peer.nickname in unused, Qualifier.UNUSED
         )
         yield unreachable.with_root_cause(_connection_finding(status, *causes[0])) if causes else unreachable
     for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
-        elif _is_nickname_reachable(status, owner.display_name):
-            yield _replaced_peer_finding(owner.display_name, owner.peer, unused)
+        elif _is_nickname_taken(status, owner.peer):
+            yield _replaced_peer_finding(status, owner.peer, owner.display_name, unused)
         else:
             yield codes.RANGE_OWNER_UNREACHABLE.finding(
                 other_host=owner.display_name, peer=owner.display_name, ips=owner.ip_count
@@ -177,15 +177,20 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
 
 def _is_replaced(status: RouterStatus, peer: Peer) -> bool:
     """Return whether an unreachable peer is the former identity of a rebuilt host."""
-    return peer.state not in (HostState.UP, HostState.RESTARTING) and _is_nickname_reachable(status, peer.nickname)
+    return peer.state not in (HostState.UP, HostState.RESTARTING) and _is_nickname_taken(status, peer.name)
 
 
-def _is_nickname_reachable(status: RouterStatus, nickname: str) -> bool:
-    return bool(nickname) and any(peer.is_reachable and peer.nickname == nickname for peer in status.peers)
+def _is_nickname_taken(status: RouterStatus, unreachable_peer: str) -> bool:
+    nickname = status.configured_nicknames[unreachable_peer]
+    return nickname in _list_reachable_nicknames(status)
 
 
-def _replaced_peer_finding(nickname: str, name: str, unused_hosts: Collection[str]) -> Finding:
-    finding = codes.PEER_REPLACED.finding(other_host=nickname, peer=nickname, name=name)
+def _list_reachable_nicknames(status: RouterStatus) -> list[str]:
+    return [*filter(None, (status.configured_nicknames[peer.name] for peer in status.peers if peer.is_reachable))]
+
+
+def _replaced_peer_finding(status: RouterStatus, peer: str, nickname: str, unused_hosts: Collection[str]) -> Finding:
+    finding = codes.PEER_REPLACED.finding(other_host=nickname, peer=status.configured_nicknames[peer], name=peer)
     return finding.qualified_if(nickname in unused_hosts, Qualifier.UNUSED)
 
 
@@ -197,7 +202,7 @@ def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
         if peer.is_reachable or peer.state not in FINDING_TYPE_BY_STATE:
             continue
         if not (_is_replaced(status, peer) or _is_presence_refuted(status, peer)):
-            yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.display_name, peer=peer.display_name)
+            yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.nickname, peer=peer.nickname)
 
 
 def _is_presence_refuted(status: RouterStatus, peer: Peer) -> bool:
@@ -214,8 +219,7 @@ def _is_presence_refuted(status: RouterStatus, peer: Peer) -> bool:
 
 def _duplicate_nickname_findings(status: RouterStatus) -> Iterator[Finding]:
     """Yield a finding for each nickname that several hosts share."""
-    count = Counter(peer.nickname for peer in status.peers if peer.is_reachable and peer.nickname)
-    for name, hosts in sorted(count.items()):
+    for name, hosts in sorted(Counter(_list_reachable_nicknames(status)).items()):
         if hosts > 1:
             yield codes.NICKNAME_DUPLICATE.finding(hosts=hosts, peer=name)
 
@@ -260,7 +264,7 @@ def _connection_finding(status: RouterStatus, connection: MeshConnection, failur
 
 def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collection[str]) -> Iterator[Finding]:
     """Yield the finding about a degraded link to a reachable peer."""
-    name, is_sleeve = link.display_name, link.mode == MODE_SLEEVE
+    name, is_sleeve = link.nickname, link.mode == MODE_SLEEVE
     if not status.is_reachable(link.peer) or (is_sleeve and LinkCondition.SLEEVE_STARTING in link.condition_codes):
         return
     is_fallback = is_sleeve and LinkCondition.VXLAN_FAILED in link.condition_codes
@@ -292,7 +296,7 @@ def link_loss_remedy(link: PeerLink, port: int) -> str:
 
 def sleeve_no_reply_finding(link: PeerLink, port: int) -> Finding:
     """Return the finding for a sleeve link that receives no replies."""
-    name = link.display_name
+    name = link.nickname
     if LinkCondition.LARGE_PROBES_LOST in link.condition_codes:
         return codes.LINK_PATH_MTU.finding(other_host=name, peer=name)
     return codes.LINK_NO_REPLY.finding(other_host=name, peer=name, port=port)

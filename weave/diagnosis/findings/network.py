@@ -1,7 +1,6 @@
 """Build the findings about the whole mesh: unresponsive routers, and connections that policy denies. No I/O."""
 
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 from weave.api import codes
 from weave.api.check import pluralise
@@ -23,15 +22,6 @@ def summarise_mesh_size(status: RouterStatus, hosts: int) -> str:
         if not endpoint.is_host and endpoint.peer in peers
     }
     return f"{pluralise(hosts, 'host')}, {pluralise(len(containers), 'container')}"
-
-
-def unique_peer_display_names(nicknames: Mapping[str, str]) -> dict[str, str]:
-    """Return the display name of each peer: its nickname, plus its peer name if the nickname is not unique."""
-    count = Counter(nicknames.values())
-    return {
-        name: f"{nickname} ({name})" if nickname and count[nickname] > 1 else nickname or name
-        for name, nickname in nicknames.items()
-    }
 
 
 def policy_denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:

@@ -29,15 +29,13 @@ from weave.diagnosis.network_check import TIMEOUT_S
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe
 from weave.diagnosis.path_check import PathChecker
 from weave.diagnosis.startup_check import StartupChecker
-from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.status import Peer, RouterStatus
 from weave.diagnosis.trace.endpoints import LAN, THIS_HOST, endpoint_at, is_external_source
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import WeaveError
 from weave.features.flows.probes import ProbeLog
-from weave.mesh.service import MeshService
-from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress, ip_address, is_address, join_host_port, parse_address
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.runtime_containers import RuntimeContainer
@@ -72,7 +70,6 @@ class Job(NamedTuple):
 class IngressChecker:
     """Probes this host's published ports and proxies, and asks the other routers to probe those of their hosts."""
 
-    mesh: MeshService
     calls: RpcChannel
     status: Callable[[], RouterStatus]
     reader: KernelStateReader
@@ -89,10 +86,10 @@ class IngressChecker:
         """Probe all ports and sites, or one site with the ports of its proxies."""
         known = _list_ingress_hosts(self.status(), site)
 
-        async def query(peer: PeerView) -> list[IngressProbe]:
+        async def query(peer: Peer) -> list[IngressProbe]:
             return await self._query(Scope(site), peer, is_expected=peer.nickname in known)
 
-        peers = [peer for peer in self.mesh.core.peers() if peer.reachable]
+        peers = [peer for peer in self.status().peers if peer.is_reachable]
         return [probe for probes in await gather(query, peers) for probe in probes]
 
     async def observe_port(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations | None:
@@ -104,7 +101,7 @@ class IngressChecker:
         is_own = any(own.ip == address for own in read_host_addresses())
         host = status.nickname if is_own else hosts_by_underlay_ip(status).get(address)
         is_local = is_own and source in (THIS_HOST, status.nickname)
-        peer = next((peer for peer in self.mesh.core.peers() if peer.reachable and peer.nickname == host), None)
+        peer = next((peer for peer in status.peers if peer.is_reachable and peer.nickname == host), None)
         if peer is None or not (is_local or (is_external_source(status, source) and not address.is_loopback)):
             return None
         frontend = join_host_port(str(address), flow.port)
@@ -124,9 +121,9 @@ class IngressChecker:
         """Respond to another router with the probes of this host."""
         return messages.encode_ingress_probes(await self._probe_locally(messages.decode_scope(request)))
 
-    async def _query(self, scope: Scope, peer: PeerView, *, is_expected: bool = False) -> list[IngressProbe]:
+    async def _query(self, scope: Scope, peer: Peer, *, is_expected: bool = False) -> list[IngressProbe]:
         """Return a host's probes. A stopped router is only listed if it `is_expected` to have targets."""
-        if peer.is_self:
+        if peer.is_local:
             return await self._probe_locally(scope)
         with trio.move_on_after(TIMEOUT_S) as timeout, suppress(WeaveError):  # the check of the host says why
             await self.calls.call(peer.name, {"o": "alive"})

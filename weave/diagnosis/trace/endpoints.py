@@ -381,7 +381,7 @@ def may_be_external_name(status: RouterStatus, arg: str) -> bool:
     """Return whether an argument may be a DNS name outside weave's domains. A search list may complete a short name."""
     if not is_dns_name(arg) or is_weave_dns_name(status, arg):
         return False
-    is_host = arg == THIS_HOST or any(arg == peer.nickname for peer in status.peers)
+    is_host = arg == THIS_HOST or arg in status.configured_nicknames.values()
     return "." in arg or (not is_host and find_service_by_name_or_ip(status, arg) is None)
 
 
@@ -491,6 +491,9 @@ def find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoin
             return matches
     if any(arg in (peer.name, peer.nickname) for peer in status.peers):
         raise NotFound(f"the host {arg} has no address on the weave network; run `weave expose` on that host")
+    peers = sorted(peer for peer, nickname in status.configured_nicknames.items() if nickname == arg)
+    if len(peers) > 1:
+        raise NotFound(f"several hosts have the nickname {arg}; use a peer name: {', '.join(peers)}")
     if "." in arg and status.raw_report is not None and (dns := status.raw_report["DNS"]) is not None:
         raise NotFound(explain_unknown_name(status.raw_report, dns, arg))
     raise NotFound(

@@ -1,5 +1,6 @@
 """Collect the flows of all hosts for `weave flows`."""
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 
 import trio
@@ -80,8 +81,9 @@ class FlowController:
         flows, requests, reason = ([], [], OFF) if self._collector is None else await self._collector.reports(query)
         missing = {self._nickname: reason} if reason else {}
         counting: dict[str, PeerName] = {}
+        nicknames = self._mesh.core.unique_nicknames()
         for peer in self._mesh.core.peers():
-            host = peer.nickname or peer.name
+            host = nicknames[peer.name]
             if peer.is_self:
                 continue
             if not peer.reachable:
@@ -91,21 +93,21 @@ class FlowController:
             else:
                 counting[host] = peer.name
 
-        probes: dict[str, list[AgedProbe]] = {}
+        probes = defaultdict[str, list[AgedProbe]](list)  # by the nickname that a client has in its flows
         watched = [] if self._collector is None else [*self._collector.watched_seconds(flows, query.since_s).items()]
 
         async def query_peer(
             peer: PeerName, host: str
         ) -> tuple[list[FlowReport], int, str, list[HttpRequestCountReport]]:
             answer = await self.rpc.call(peer, QUERY.to_map(query))
-            probes[host] = decode_probes(answer)
+            probes[self._mesh.core.nicknames().get(peer) or peer] += decode_probes(answer)
             watched.extend(decode_watched_seconds(answer))
             return *decode_flows(answer, host), decode_http_request_counts(answer, host)
 
         answers, unanswered = await call_all_hosts(counting, query_peer, RPC_TIMEOUT_S)
         missing |= unanswered | {host: reason for host, (_, _, reason, _) in answers.items() if reason}
         flows += (flow for host_flows, *_ in answers.values() for flow in host_flows)
-        probes[self._nickname] = self.probe_log.list_recent(trio.current_time(), query.since_s)
+        probes[self._nickname] += self.probe_log.list_recent(trio.current_time(), query.since_s)
         merged = merge_flows(
             mark_probes(flows, probes),
             missing,

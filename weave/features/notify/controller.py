@@ -60,7 +60,7 @@ class NetworkView:
 
     presence: Callable[[], Presence]
     nicknames: Callable[[], Mapping[PeerName, str]]
-    drained_hosts: Callable[[], Collection[str]]
+    drained_peers: Callable[[], Collection[PeerName]]
     observe: Callable[[], Awaitable[Observations]]
     """Runs `weave check` on all hosts."""
 
@@ -223,8 +223,7 @@ class NotifyController:
             self._mesh.set_feature(channels.NOTIFY, dict(advertisement))
             self._advertised = advertisement
         if self._sender.elected_for:
-            names = self._network.drained_hosts()
-            drained = [peer for peer, nickname in self._network.nicknames().items() if nickname in names]
+            drained = [peer for peer in self._network.drained_peers() if peer in self._network.nicknames()]
             self._publish([*self.state.plan_absences(self._network.presence(), drained)])
 
     async def _run_round(self) -> None:

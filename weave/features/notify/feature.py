@@ -25,7 +25,7 @@ def build(
     core: RouterCore,
     report: Callable[[], Report],
     check: Callable[[], Awaitable[Evaluation]],
-    drained_hosts: Callable[[], Collection[str]],
+    drained_peers: Callable[[], Collection[PeerName]],
 ) -> Component:
     """Build the loader of the controller. `check` runs `weave check` on all hosts."""
     backlog: dict[tuple[PeerName, bytes], ChannelChange] = {}
@@ -46,7 +46,7 @@ def build(
         network = NetworkView(
             presence=lambda: core.presence.current,
             nicknames=core.hosts.nicknames,
-            drained_hosts=drained_hosts,
+            drained_peers=drained_peers,
             observe=observe,
         )
         controller = NotifyController(core.mesh, core.state_store, core.synced, network, rng=SystemRandom())

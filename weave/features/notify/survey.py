@@ -168,10 +168,8 @@ class _SurveyBuilder:
 
     def _is_missed(self, peer: PeerName) -> bool:
         """Return whether the check calls the loss of a host an error. It only warns of a host without containers."""
-        return any(
-            peer in error.subject.peers or error.has_code(codes.MESH_ISOLATED, codes.PEER_REPLACED)
-            for error in self._evaluation.errors
-        )
+        errors = self._evaluation.errors
+        return any(peer in error.subject.peers or error.has_code(codes.MESH_ISOLATED) for error in errors)
 
     def _add_errors(self, *, has_lost_host: bool) -> None:
         error_codes = {error.code for error in self._evaluation.errors}

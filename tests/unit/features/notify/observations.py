@@ -47,6 +47,6 @@ def observe(
     ]
     router = {"Name": presence.local_peer, "Peers": peers}
     report: Any = {"Router": router, "IPAM": None, "IPAM6": None, "DNS": None, "Endpoints": [], **report_rows}
-    directory = build_directory(report, {})
+    directory = build_directory(report)
     observed = NetworkObservations(findings, checked, ingress=ingress, dependencies=dependencies, directory=directory)
     return Observations(evaluation=build_evaluation(observed), report=report, nicknames=nicknames, presence=presence)

@@ -29,7 +29,7 @@ class FakeNotifyLoader:
         network = NetworkView(
             presence=lambda: Presence.of_connected(PEER),
             nicknames=lambda: {PEER: "h1"},
-            drained_hosts=tuple,
+            drained_peers=tuple,
             observe=unused,
         )
         synced = InitialGossipSync(PEER, expects_peers=False)

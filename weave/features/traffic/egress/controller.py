@@ -149,7 +149,7 @@ class EgressController:
             self._rules.all_rules(),
             self._clients.find_clients(),
             lambda address: self._planner.find_working_owner(address, self._rules.get(address)),
-            core.nicknames(),
+            core.unique_nicknames(),
             self._local_peer,
             self._routing.bypass_detector.containers_bypassing_egress,
             self._routing.rerouter.has_default_route,

@@ -80,7 +80,7 @@ class ServiceStatusReader:
             self._state,
             services,
             self._presence.current.carrying,
-            self._mesh.core.nicknames(),
+            self._mesh.core.unique_nicknames(),
             containers,
             {report["Address"]: report for report in vips},
             {

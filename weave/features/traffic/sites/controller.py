@@ -164,7 +164,7 @@ class SiteController:
                 self.settings(),
                 presence,
                 networks,
-                self._mesh.core.nicknames,
+                self._mesh.core.unique_nicknames,
                 self._list_bridge_gateways,
             )
         return self._view
@@ -392,7 +392,7 @@ class SiteController:
     def report(self, label_findings: Sequence[tuple[list[str], Finding]] = ()) -> SitesReport:
         """Return the sites, the settings and the findings of all hosts, and those about this host's unused labels."""
         view = self.view()
-        nicknames = self._mesh.core.nicknames()
+        nicknames = self._mesh.core.unique_nicknames()
         findings: list[tuple[list[str], Finding]] = [([], finding) for finding in self._list_proxy_findings()]
         for problem in view.sites.problems:
             finding = replace(problem.finding, host=nicknames.get(problem.member.peer) or problem.member.peer)
@@ -421,7 +421,7 @@ class SiteController:
 
     def _describe_proxy(self, workload: str, proxy_type: ProxyType) -> ProxyReport:
         table = self.view().table
-        nicknames = self._mesh.core.nicknames()
+        nicknames = self._mesh.core.unique_nicknames()
         peers = [proxy.peer for proxy, name in table.proxies.items() if name == workload and proxy.container.addresses]
         is_traefik = proxy_type is ProxyType.TRAEFIK
         return {

@@ -319,7 +319,7 @@ class VipController:
 
     def vip_reports(self) -> list[VipReport]:
         """Return each requested VIP with its owner and the state of all hosts."""
-        nicknames = self._mesh.core.nicknames()
+        nicknames = self._mesh.core.unique_nicknames()
         reachable = self._reachable_peers()
         return [
             vip_report(
@@ -334,9 +334,13 @@ class VipController:
             for vip, request in self._merged_requests.items()
         ]
 
+    def drained_peers(self) -> list[PeerName]:
+        """Return the drained hosts, whether they are reachable or not."""
+        return self._claims.drained_peers()
+
     def drained_hosts(self) -> list[str]:
-        """Return the sorted nicknames of the drained hosts, whether they are reachable or not."""
-        return sorted(map(self._nickname, self._claims.drained_peers()))
+        """Return the sorted nicknames of the drained hosts."""
+        return sorted(map(self._nickname, self.drained_peers()))
 
     def _is_election_pending(self, vip: IPAddress) -> bool:
         claims = self._claims.claims_for(vip)
@@ -362,7 +366,7 @@ class VipController:
         return self._reachable_peers() - {self._local_peer}
 
     def _nickname(self, peer: PeerName) -> str:
-        return self._mesh.core.nicknames().get(peer) or peer
+        return self._mesh.core.unique_nicknames().get(peer, peer)
 
     def _metrics(self) -> Iterable[Metric]:
         yield Sample("weave_host_drained", "Whether this host is drained.", SampleKind.GAUGE, self._is_drained)

@@ -97,7 +97,7 @@ class Host:
         self.kernel = FakeKernel()
         self._patch(monkeypatch)
         core = SimpleNamespace(
-            build_write_ahead_rows=lambda *_: [], reachable_peers=lambda: {ME, PEER}, nicknames=dict, peers=tuple
+            build_write_ahead_rows=lambda *_: [], reachable_peers=lambda: {ME, PEER}, unique_nicknames=dict, peers=tuple
         )
         mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core)
         settings: Any = SimpleNamespace(
