@@ -304,6 +304,18 @@ def test_the_check_names_the_proxy_that_has_no_route(lab: DockerHosts) -> None:
         lab.docker["h3"].run("rm", "-f", "gone")
 
 
+def test_the_check_of_a_denied_site_adds_only_probes_to_the_flows(lab: DockerHosts) -> None:
+    start(lab.docker["h3"], "closed", "closed/web", {"weave.site": "closed.test 80", "weave.allow": "closed/worker"})
+    try:
+        wait_for_state(lab, "closed", "up")
+        expect_check(lab, "closed.test", "^BROKEN.*ingress is denied")
+        flows = json.loads(lab.net.weave("h1", "flows", "--denied", "--to", "closed/web", "--json"))["Flows"]
+        assert {flow.get("Probe", False) for flow in flows} == {True}
+    finally:
+        lab.docker["h3"].run("rm", "-f", "closed")
+        lab.net.weave("h3", "sites", "release", "closed")
+
+
 @pytest.mark.exhaustive
 @pytest.mark.variant
 def test_the_check_is_not_misled_by_a_catch_all_router_or_a_login(lab: DockerHosts) -> None:
@@ -321,7 +333,7 @@ def test_the_check_is_not_misled_by_a_catch_all_router_or_a_login(lab: DockerHos
             start(lab.docker["h3"], name, f"blog/{name}", shared | labels, "--expose=80", "--init=false")
         lab.docker["h3"].run("exec", "landing", "sh", "-c", "printf landing >/www/index.html")  # has a Content-Length
         expect(lab, TRAEFIKS[0], "rejected.blog.test", "landing")
-        expect_check(lab, "rejected.blog.test", "^BROKEN.*has no route")
+        expect_check(lab, "rejected.blog.test", "^BROKEN.*has no route.*HTTP middleware missing@file")
         expect_check(lab, "open.blog.test", "^ok")
         expect_check(lab, "locked.blog.test", "^ok")
         lab.docker["h3"].run("kill", "--signal=STOP", "locked")

@@ -32,6 +32,8 @@ class ProxiedSite:
     """If the proxy rejects the router, a router for many host names may answer in its place."""
     login_urls: Sequence[str] = ()
     """The addresses of the router's `forwardAuth` middlewares."""
+    foreign_references: Sequence[str] = ()
+    """The router's objects of other providers, such as `HTTP middleware sso@file`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,9 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import cycle
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -120,6 +122,15 @@ def served(application: Server) -> Change:
 def behind_login(visitor: HttpResponse, login: HttpResponse) -> Change:
     readings = proxy({80: visitor}, site=BEHIND_LOGIN).readings
     return h1(**{**readings, "http_responses": {**readings["http_responses"], f"{H1.container_ip}:9091": login}})
+
+
+def replicas(*statuses_of_proxy: int) -> Change:
+    """Return a site whose second backend fails, and a proxy that responds with these statuses in turn."""
+    site = replace(SITE, backends=[*SITE.backends, SiteBackend(ip_address(H2.container_ip), 81)])
+    statuses = cycle(statuses_of_proxy)
+    readings = proxy({80: lambda _page: HttpResponse(next(statuses))}, site=site).readings
+    failing = {f"{H2.container_ip}:81": HttpResponse(500)}
+    return h1(**{**readings, "http_responses": {**readings["http_responses"], **failing}})
 
 
 def redirect_to_login(login: HttpResponse) -> Server:
@@ -253,6 +264,13 @@ def check(*changes: Change) -> CheckReport:
             "the login server c1 on h1",
             behind_login(HttpResponse(500), HttpResponse(500)),
         ),
+        case("site-application-error", BROKEN, "the status 500", replicas(200, 200, 200, 500)),
+        case(
+            "site-not-routed",
+            BROKEN,
+            "may lack the router's HTTP middleware sso@file",
+            proxy({80: NOT_FOUND}, site=replace(SITE, foreign_references=["HTTP middleware sso@file"])),
+        ),
         case("site-gateway-error", BROKEN, "first asks the login server c1", behind_login(HttpResponse(500), PAGE)),
     ],
 )
@@ -276,6 +294,7 @@ def test_a_failed_probe_affects_the_backends_unless_the_proxy_fails(changes: Seq
     "changes",
     [
         *([proxy({80: HttpResponse(status)})] for status in (200, 302, 401, 403, 404, 405, 501)),
+        [replicas(200)],
         [proxy({80: NOT_FOUND}, NOT_FOUND)],
         [proxy({80: FORBIDDEN_API}, FORBIDDEN_API)],
         [proxy({80: TO_LOGIN}, FORBIDDEN_PAGE)],
@@ -299,6 +318,23 @@ def test_a_failed_probe_affects_the_backends_unless_the_proxy_fails(changes: Seq
 )
 def test_a_working_site_causes_no_finding(changes: Sequence[Change]) -> None:
     assert check(*changes)["Findings"] == []
+
+
+def test_a_backend_with_https_is_a_suspect_of_a_failure_in_the_proxy() -> None:
+    site = replace(SITE, backends=[SiteBackend(ip_address(H2.container_ip), 443, uses_tls=True)])
+    readings = proxy({80: HttpResponse(500)}, site=site).readings
+    responses = {**readings["http_responses"], f"{H2.container_ip}:443": DEFAULT_CERTIFICATE}
+    [finding] = check(h1(**{**readings, "http_responses": responses}))["Findings"]
+    assert finding["Cause"].endswith("although c2 on h2 answers; the proxy may reject the backend's certificate")
+
+
+@pytest.mark.parametrize(("is_allowed", "request_count"), [(False, 0), (True, 1)])
+def test_a_proxy_gets_no_request_that_policy_would_deny(is_allowed: bool, request_count: int) -> None:
+    server = Mock(return_value=PAGE)
+    policy = npc(kernel={"egress": {"allowed": is_allowed, "refused_by": ["e/label:t"]}})
+    findings = check(proxy({80: server}), policy, h1(probe_outcomes={H2.container_ip: ""}))["Findings"]
+    assert server.call_count == request_count
+    assert ["egress is denied: e/label:t" in row["Cause"] for row in findings] == [True] * (not is_allowed)
 
 
 @pytest.mark.parametrize(("source", "verdict"), [("lan", BROKEN), ("host", OK)])

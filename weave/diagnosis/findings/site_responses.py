@@ -29,6 +29,10 @@ MAX_SHOWN_PATH = 80
 REJECTIONS = (400, 421)
 """The statuses of an application that does not trust the proxy or the host name, and of one that has no pages."""
 LOGIN_STATUSES = (401, 403)
+REFERENCE_REMEDY = "define it in the proxy's own configuration, or correct the label; the proxy's log has the error"
+BACKEND_CERTIFICATE_REMEDY = (
+    "if the proxy's log has an x509 error, use the scheme http, or a serversTransport that accepts the certificate"
+)
 _PAGE_HEADERS = ("content-length", "etag", "last-modified")
 _TRAEFIK_404 = {"content-type": "text/plain; charset=utf-8", "content-length": "19"}
 _COOKIE = re.compile(r"^([!-:<>-~]+)=([!-:<-~]*)", re.MULTILINE)
@@ -372,6 +376,13 @@ def find_https_warning(proxy: LocalProxy, site: ProxiedSite, exchanges: Sequence
     return None
 
 
+def describe_denial(proxy: LocalProxy, site: ProxiedSite, server: DirectResponse, denial: Finding) -> Finding:
+    """Return the fault of a site for which policy denies the proxy's connection to a server."""
+    fields = {"proxy": proxy.name, "url": site.name, "backend": server.backend, "error": denial.cause}
+    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding(**fields)
+    return replace(fault, remedy=denial.remedy, fix_command=denial.fix_command, container=server.container)
+
+
 def _describe_server_fault(proxy: LocalProxy, page: Page, direct: DirectResponse) -> Finding:
     server, host, response, container = direct
     if response.status:
@@ -389,15 +400,38 @@ def _describe_proxy_fault(proxy: str, exchange: Exchange, direct: DirectResponse
         case ResponseKind.NO_CERTIFICATE | ResponseKind.CERTIFICATE_EXPIRED:
             return codes.SITE_CERTIFICATE_MISSING.finding(proxy=proxy, url=url, error=response.certificate_error)
         case ResponseKind.UNROUTED:
-            return codes.SITE_NOT_ROUTED.finding(proxy=proxy, url=url, status=response.status)
+            return _describe_missing_route(proxy, exchange, site)
         case ResponseKind.HTTPS_REDIRECT:
             return codes.SITE_HTTPS_CLOSED.finding(proxy=proxy, url=url)
         case ResponseKind.FAILED | ResponseKind.REDIRECT_LOOP if response.status:
-            answers = f", although {direct.backend} answers" if direct else ""
-            if response.is_server_error and (logins := list_login_servers(site)):
-                answers += f"; the proxy first asks the login server {logins[0].host_name}"
-            return codes.SITE_GATEWAY_ERROR.finding(proxy=proxy, url=url, error=response, direct=answers)
+            return _describe_gateway_error(proxy, exchange, direct, site)
     return codes.SITE_PROXY_UNRESPONSIVE.finding(proxy=proxy, url=url, error=response)
+
+
+def _describe_missing_route(proxy: str, exchange: Exchange, site: ProxiedSite) -> Finding:
+    """Name the objects that weave cannot see. Traefik drops a router if one of its objects is missing."""
+    fault = codes.SITE_NOT_ROUTED.finding(proxy=proxy, url=exchange.page.url, status=exchange.response.status)
+    if not site.foreign_references:
+        return fault
+    references = ", ".join(site.foreign_references)
+    return replace(fault, cause=f"{fault.cause}; the proxy may lack the router's {references}", remedy=REFERENCE_REMEDY)
+
+
+def _describe_gateway_error(
+    proxy: str, exchange: Exchange, direct: DirectResponse | None, site: ProxiedSite
+) -> Finding:
+    """Name what the proxy needs besides a backend that answers."""
+    _, page, response = exchange
+    answers = f", although {direct.backend} answers" if direct else ""
+    fault = codes.SITE_GATEWAY_ERROR.finding(proxy=proxy, url=page.url, error=response, direct=answers)
+    if not response.is_server_error:
+        return fault
+    if logins := list_login_servers(site):
+        fault = replace(fault, cause=f"{fault.cause}; the proxy first asks the login server {logins[0].host_name}")
+    if any(backend.uses_tls for backend in site.backends):
+        cause = f"{fault.cause}; the proxy may reject the backend's certificate"
+        fault = replace(fault, cause=cause, remedy=BACKEND_CERTIFICATE_REMEDY)
+    return fault
 
 
 def list_login_servers(site: ProxiedSite) -> list[Page]:

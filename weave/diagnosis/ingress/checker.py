@@ -21,6 +21,7 @@ from weave.diagnosis.findings.sites import list_proxy_ips
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.gather.interfaces import read_host_addresses
 from weave.diagnosis.ingress import frontends, messages
+from weave.diagnosis.ingress.denials import DenialFinder
 from weave.diagnosis.ingress.frontends import HostPort
 from weave.diagnosis.ingress.messages import Scope
 from weave.diagnosis.ingress.ports import PortProber
@@ -215,7 +216,8 @@ class IngressChecker:
         if sites and not entry_points:
             yield Job(proxy.name, proxy.addresses[:1], report_closed, proxy.container_id)
             entry_points = [EntryPoint(port, port) for port in (HTTP_PORT, HTTPS_PORT)]
-        prober = SiteProber(self.reader, status, proxy, entry_points, may_have_tunnel=may_have_clients)
+        denials = DenialFinder(status, self.reader, self.tracer, self.probe_log)
+        prober = SiteProber(self.reader, status, proxy, entry_points, denials, may_have_tunnel=may_have_clients)
         for site in sites:
             needed = [proxy.addresses[0], *(backend.address for backend in site.backends)]
             yield Job(site.name, needed, partial(prober.probe, site), proxy.container_id)

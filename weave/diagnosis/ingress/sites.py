@@ -24,6 +24,7 @@ from weave.diagnosis.findings.site_responses import (
     ResponseKind,
     choose_unknown_name,
     classify_response,
+    describe_denial,
     find_fault_behind_login,
     find_https_warning,
     find_rejection,
@@ -40,6 +41,7 @@ from weave.diagnosis.findings.site_responses import (
 )
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.gather.http import open_http_socket, send_request
+from weave.diagnosis.ingress.denials import DenialFinder
 from weave.diagnosis.observations import IngressProbe
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import endpoint_at, find_matching_endpoints, named_endpoint_at
@@ -51,6 +53,8 @@ MAX_REQUESTS = 8
 """The maximum number of requests for one site to ports other than 80 and 443."""
 MAX_BACKENDS = 4
 """The maximum number of backends that get a direct request."""
+VISITS_PER_REPLICA = 4
+"""Other visitors advance the proxy's round robin too."""
 DIRECT_TIMEOUT_S = 3.0
 """The timeout for the requests that only locate a failure, so that the check has time to follow the failure."""
 
@@ -66,29 +70,63 @@ class SiteProber:
         status: RouterStatus,
         proxy: LocalProxy,
         ports: Sequence[EntryPoint],
+        denials: DenialFinder,
         *,
         may_have_tunnel: bool,
     ) -> None:
         self._reader = reader
         self._status = status
         self._proxy = proxy
+        self._denials = denials
         self._may_have_tunnel = may_have_tunnel
         self._standard_ports, self._other_ports = plan_requests(ports)
 
     async def probe(self, site: ProxiedSite) -> IngressProbe:
         """Visit a site. After a failure, find out whether the proxy or a server behind the proxy has caused it."""
+        result = partial(
+            IngressProbe, self._status.nickname, site.name, self._proxy.workload, is_optional=site.has_entry_points
+        )
+        if denial := await self._find_denied_server(site):
+            return result(fault=denial)
         visit = partial(self._visit_site, site)
         exchanges = await gather(visit, self._standard_ports)
         if all(exchange.kind >= ResponseKind.UNROUTED for exchange in exchanges):
             exchanges += await gather(visit, self._other_ports[:MAX_REQUESTS])
         exchange = select_exchange(exchanges)
-        result = partial(
-            IngressProbe, self._status.nickname, site.name, self._proxy.workload, is_optional=site.has_entry_points
-        )
+        if exchange.is_routed and len(site.backends) > 1:
+            exchange = await self._visit_failing_replica(site, exchange.page.entry_point) or exchange
         if exchange.kind is ResponseKind.UNROUTED and not site.routed_prefix:
             return result(untested_reason="the router's rule may not match `GET /`")
         fault = await self._locate_failure(site, exchange) or await self._find_hidden_fault(site, exchange)
         return result(fault=fault or find_https_warning(self._proxy, site, exchanges))
+
+    async def _find_denied_server(self, site: ProxiedSite) -> Finding | None:
+        """Return a fault if policy denies the proxy a login server, or all backends."""
+        proxy = named_endpoint_at(self._status, self._proxy.addresses[0])
+
+        async def find(server: SiteBackend) -> Finding | None:
+            destination = named_endpoint_at(self._status, server.address)
+            denial = await self._denials.find_denial(proxy, destination, server.port)
+            return denial and describe_denial(
+                self._proxy, site, self._name_server(server.address, HttpResponse()), denial
+            )
+
+        logins = [*filter(None, map(self._find_login_server, list_login_servers(site)))]
+        faults = await gather(find, [*logins, *site.backends[:MAX_BACKENDS]])
+        of_logins, of_backends = faults[: len(logins)], faults[len(logins) :]
+        return next(filter(None, faults if all(of_backends) else of_logins), None)
+
+    async def _visit_failing_replica(self, site: ProxiedSite, entry_point: EntryPoint) -> Exchange | None:
+        """Return a failed visit if one of several backends fails. The proxy's health check may avoid that backend."""
+        root = first_page_of(site, entry_point)
+        with trio.move_on_after(DIRECT_TIMEOUT_S):
+            worst = await self._request_from_backends(site, root, root.forwarded_headers)
+            if worst is None or not worst.response.is_server_error:
+                return None
+            for _ in range(VISITS_PER_REPLICA * len(site.backends)):
+                if (exchange := await self._visit_site(site, entry_point)).has_failed:
+                    return exchange
+        return None
 
     async def _locate_failure(self, site: ProxiedSite, exchange: Exchange) -> Finding | None:
         direct = None
@@ -183,8 +221,8 @@ class SiteProber:
                 return response
         return await self._request_in_proxy(SiteBackend(self._proxy.addresses[0], container_port, uses_tls), {}, page)
 
-    async def _request_from_login(self, login: Page, page: Page) -> DirectResponse | None:
-        """Authenticate a page as the proxy does; None if the login server is no container in the proxy's networks."""
+    def _find_login_server(self, login: Page) -> SiteBackend | None:
+        """Return None if the login server is no container in the proxy's networks."""
         subnets = [
             address.network
             for endpoint in self._status.endpoints
@@ -195,14 +233,18 @@ class SiteProber:
         with suppress(NotFound):
             addresses = [match.address for match in find_matching_endpoints(self._status, login.host_name)]
         address = next((ip for ip in addresses if any(ip in subnet for subnet in subnets)), None)
-        if address is None:
+        port = login.entry_point
+        return None if address is None else SiteBackend(address, port.container_port, port.uses_tls)
+
+    async def _request_from_login(self, login: Page, page: Page) -> DirectResponse | None:
+        """Authenticate a page as the proxy does."""
+        if (server := self._find_login_server(login)) is None:
             return None
-        server = SiteBackend(address, login.entry_point.container_port, login.entry_point.uses_tls)
         headers = {**page.forwarded_headers, "X-Forwarded-Method": "GET", "X-Forwarded-Uri": page.target}
         response = HttpResponse(is_timed_out=True)
         with trio.move_on_after(DIRECT_TIMEOUT_S):
             response = await self._request_in_proxy(server, headers, login)
-        direct = self._name_server(address, response)
+        direct = self._name_server(server.address, response)
         return direct._replace(backend=f"the login server {direct.backend}")
 
     async def _locate_in_backends(self, site: ProxiedSite, page: Page) -> DirectResponse | None:

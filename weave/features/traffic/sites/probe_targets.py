@@ -8,6 +8,7 @@ from weave.features.traffic.sites.definitions import Definition
 from weave.features.traffic.sites.scope import ProxyScope
 from weave.features.traffic.sites.state import Member, SiteSettings
 from weave.features.traffic.sites.table import SiteTable
+from weave.features.traffic.sites.traefik.objects import ObjectName
 from weave.features.traffic.sites.traefik.rules import RuleError, find_routed_prefix, may_match_host_name, parse_rule
 from weave.model.go_booleans import FALSE
 
@@ -60,6 +61,7 @@ def _list_sites(
         return
     options = router.proxy_object.options
     other_rules = [other.proxy_object.rule for other in catch_alls if servers.keys().isdisjoint(other.servers)]
+    references = _list_references(table, router)
     tls = options.get("tls", "false")
     lacks_resolver = "certresolver" not in tls if isinstance(tls, dict) else tls not in FALSE
     for name in router.proxy_object.rule.host_names:
@@ -71,18 +73,28 @@ def _list_sites(
                 has_entry_points=bool(options.get("entrypoints")),
                 may_use_default_certificate=lacks_resolver,
                 has_catch_all=any(may_match_host_name(rule, name) for rule in other_rules),
-                login_urls=_list_login_urls(table, router),
+                login_urls=_list_login_urls(table, references),
+                foreign_references=[str(used) for used in references if _is_foreign(used)],
             )
 
 
-def _list_login_urls(table: SiteTable, router: Definition) -> list[str]:
-    """Return the addresses of a router's `forwardAuth` middlewares, including those in chains."""
-    names, urls = router.proxy_object.references(), []
+def _list_references(table: SiteTable, router: Definition) -> list[ObjectName]:
+    """Return the services and middlewares of a router, including those in chains."""
+    names = router.proxy_object.references()
     for name in names:  # the list grows
         if (used := table.definitions.get(name)) is not None:
             names += [other for other in used.proxy_object.references() if other not in names]
-            urls.append(str(used.proxy_object.options.get("forwardauth", {}).get("address", "")))
-    return [*filter(None, urls)]
+    return names
+
+
+def _is_foreign(reference: ObjectName) -> bool:
+    return reference.name.partition("@")[2] not in ("", "internal")
+
+
+def _list_login_urls(table: SiteTable, references: Sequence[ObjectName]) -> list[str]:
+    """Return the addresses of the `forwardAuth` middlewares."""
+    options = (used.proxy_object.options for name in references if (used := table.definitions.get(name)) is not None)
+    return [*filter(None, (str(own.get("forwardauth", {}).get("address", "")) for own in options))]
 
 
 def _find_routed_prefix(rule: str, host_name: str) -> str:

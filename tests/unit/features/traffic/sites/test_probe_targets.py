@@ -50,3 +50,4 @@ def test_a_site_has_the_login_servers_of_its_chains() -> None:
     proxy = member(1, "edge", {})
     [site] = describe_proxy(table_of(proxy, member(2, "shop", labels)), SETTINGS, proxy, is_outdated=False).sites
     assert site.login_urls == ["http://authelia:9091/api/verify"]
+    assert site.foreign_references == ["HTTP middleware other@file"]
