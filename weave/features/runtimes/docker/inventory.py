@@ -41,9 +41,10 @@ class DockerInventory:
         self._is_connected = is_connected
         self._list_weave_networks = weave_networks
         self._label_origins = label_origins
+        self._has_userland_proxy: bool | None = None
         inventory.container_sources.subscribe(self._list_containers)
         inventory.detail_sources.subscribe(self._list_details)
-        cache.on_changed.subscribe(self._report_readiness, inventory.on_changed)
+        cache.on_changed.subscribe(self._forget_userland_proxy, self._report_readiness, inventory.on_changed)
 
     def _report_readiness(self) -> None:
         unready = {}
@@ -57,7 +58,7 @@ class DockerInventory:
     async def _list_containers(self) -> list[RuntimeContainer]:
         networks = self._list_weave_networks()
         cached = await self._cache.read() if self._is_connected() else ()
-        has_proxy = bool(cached) and await _has_userland_proxy()
+        has_proxy = bool(cached) and await self._read_has_userland_proxy()
         containers = []
         for container in cached:
             converted = to_runtime_container(container, networks, has_userland_proxy=has_proxy)
@@ -67,6 +68,18 @@ class DockerInventory:
                 converted = replace(converted, inherited_namespace_keys=origin.inherited_namespace_keys)
             containers.append(converted)
         return containers
+
+    async def _read_has_userland_proxy(self) -> bool:
+        """Run iptables once after each change of the containers, because a check lists the containers many times."""
+        if self._has_userland_proxy is None:
+            try:
+                self._has_userland_proxy = not is_userland_proxy_disabled(await run_iptables("-t nat -S OUTPUT"))
+            except EnvironmentFailure:  # without iptables, only the proxy can publish a port
+                return True
+        return self._has_userland_proxy
+
+    def _forget_userland_proxy(self) -> None:
+        self._has_userland_proxy = None
 
     async def _list_details(self) -> list[ContainerDetails]:
         cached = await self._cache.read() if self._is_connected() else ()
@@ -104,13 +117,6 @@ class DockerInventory:
 
 def _is_web_port(port: PublishedPort) -> bool:
     return port.host_port in (80, 443) and not (port.host_ip and port.host_ip.is_loopback)
-
-
-async def _has_userland_proxy() -> bool:
-    try:
-        return not is_userland_proxy_disabled(await run_iptables("-t nat -S OUTPUT"))
-    except EnvironmentFailure:  # without iptables, only the proxy can publish a port
-        return True
 
 
 def to_runtime_container(
