@@ -28,26 +28,27 @@ def build(
         return (await flows.report(query))["Flows"]
 
     def build_service() -> DiagnosisService:
-        from weave.diagnosis.service import DiagnosisService
+        from weave.diagnosis.service import Dependencies, DiagnosisService
 
         dns = None if core.name_servers is None else core.name_servers.server
-        return DiagnosisService(
-            core.settings,
-            core.mesh,
-            core.linked,
-            core.datapath,
-            core.containers,
-            report,
-            lambda: core.exposure.is_masquerading,
-            lambda: "" if dns is None else dns.last_answered_name,
-            lambda since: None if dns is None else dns.last_unanswered_query(since),
-            current_flows,
-            secondary.attachments,
-            core.component_registry,
-            core.runtime_inventory,
-            lambda: core.foreign_interfaces.interfaces,
-            flows.probe_log,
+        router = Dependencies(
+            settings=core.settings,
+            mesh=core.mesh,
+            linked=core.linked,
+            datapath=core.datapath,
+            containers=core.containers,
+            report=report,
+            is_gateway=lambda: core.exposure.is_masquerading,
+            last_answered_name=lambda: "" if dns is None else dns.last_answered_name,
+            last_unanswered_query=lambda since: None if dns is None else dns.last_unanswered_query(since),
+            flows=current_flows,
+            secondary_interfaces=secondary.attachments,
+            components=core.component_registry,
+            inventory=core.runtime_inventory,
+            foreign_interfaces=lambda: core.foreign_interfaces.interfaces,
+            probe_log=flows.probe_log,
         )
+        return DiagnosisService(router)
 
     diagnosis = LazyFeature("`weave check`", build_service, core.component_registry)
 

@@ -12,7 +12,7 @@ alive      response  none; the response proves that the router is responsive
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -86,6 +86,24 @@ class HostCheckResponse(NamedTuple):
 
     findings: Sequence[Finding]
     settings: ComparedHostSettings
+
+
+@dataclass(slots=True)
+class _LocalResult:
+    """What the initiator finds on its own host."""
+
+    findings: list[Finding] = field(default_factory=list)
+    addresses: list[AddressObservations] = field(default_factory=list)
+    settings: dict[str, ComparedHostSettings] = field(default_factory=dict)
+    arp_replies: dict[str, ArpReplies] = field(default_factory=dict)
+
+
+class _RemoteResults(NamedTuple):
+    """The outcome of the requests to the other hosts, by nickname."""
+
+    responses: Mapping[str, HostCheckResponse]
+    unresponsive: Sequence[str]
+    must_restart: Sequence[str]
 
 
 class NetworkChecker:
@@ -268,33 +286,57 @@ class NetworkChecker:
 
     async def observe_network(self, *, probes_workloads: bool = False) -> NetworkObservations:
         """Collect the observations of all hosts."""
-        status = self._cached_status()
-        local: list[Finding] = []
-        addresses: list[AddressObservations] = []
-        settings: dict[str, ComparedHostSettings] = {}
-        arp_replies: dict[str, ArpReplies] = {}
+        status, outdated = self._cached_status(), self._list_outdated_hosts()
         host = status.nickname
+        local = _LocalResult()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(self._check_initiator, status, local, probes_workloads=probes_workloads))
+            remote = await self._query_hosts(status, outdated, probes_workloads=probes_workloads)
+        remote_settings = {name: response.settings for name, response in remote.responses.items()}
+        all_settings = {**local.settings, **remote_settings}
+        reported = [*local.findings, *(row for response in remote.responses.values() for row in response.findings)]
+        failing = {*remote.unresponsive, *unreachable_hosts(status), *_hosts_with_link_faults(reported)}
+        findings = [
+            *reported,
+            *setting_mismatch_findings(host, local.settings[host], remote_settings),
+            *duplicate_address_findings(host, local.arp_replies, all_settings, failing, reported),
+            *proxy_arp_findings(host, local.arp_replies, all_settings, failing),
+            *default_route_findings(status.vip_owners, all_settings),
+            *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in remote.unresponsive),
+            *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in remote.must_restart),
+            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in sorted(outdated.values())),
+        ]
+        unused = hosts_possibly_off_on_purpose(status)
+        missed = [name for name in unreachable_hosts(status) if name not in unused]
+        return NetworkObservations(
+            findings,
+            checked_hosts=[host, *remote.responses],
+            unresponsive_hosts=[*remote.unresponsive, *remote.must_restart, *missed],
+            summary=summarise_mesh_size(status, 1 + len(remote.responses)),
+            addresses=local.addresses,
+            usage=observe_usage(status, self._components.virtual_servers()),
+        )
 
-        async def find_denials() -> list[Finding]:
-            with trio.move_on_after(FLOWS_S):
-                return list(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
-            return []
+    async def _check_initiator(self, status: RouterStatus, result: _LocalResult, *, probes_workloads: bool) -> None:
+        async with self._collectors.open_batch(status.nickname, COLLECT_S) as batch:
+            compared = self._host_checker.start_compared_settings(status, batch)
+            scan = batch.start("the hosts' ARP replies", partial(self._host_checker.arp_scan_hosts, status), ())
+            denials = batch.start("the denied connections", self._find_denials, ())
+            findings, result.addresses = await self._find_local_problems(
+                status, batch, is_initiator=True, probes_workloads=probes_workloads
+            )
+            result.settings[status.nickname] = await compared()
+            result.arp_replies.update(await scan())
+            result.findings = [*await denials(), *findings, *batch.failures]
 
-        async def check_host() -> None:
-            async with self._collectors.open_batch(host, COLLECT_S) as batch:
-                compared = self._host_checker.start_compared_settings(status, batch)
-                scan = batch.start("the hosts' ARP replies", partial(self._host_checker.arp_scan_hosts, status), ())
-                denials = batch.start("the denied connections", find_denials, ())
-                findings, probed = await self._find_local_problems(
-                    status, batch, is_initiator=True, probes_workloads=probes_workloads
-                )
-                settings[host] = await compared()
-                arp_replies.update(await scan())
-                local.extend([*await denials(), *findings, *batch.failures])
-                addresses.extend(probed)
+    async def _find_denials(self) -> list[Finding]:
+        with trio.move_on_after(FLOWS_S):
+            return list(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
+        return []
 
-        outdated = self._list_outdated_hosts()
-        targets = [peer for peer in status.peers if peer.is_reachable and not (peer.is_local or peer.name in outdated)]
+    async def _query_hosts(
+        self, status: RouterStatus, outdated: Collection[PeerName], *, probes_workloads: bool
+    ) -> _RemoteResults:
         must_restart: list[str] = []
 
         async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
@@ -305,41 +347,11 @@ class NetworkChecker:
                 response = None
             return response
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(check_host)
-            replies, missing = await call_all_hosts(
-                {peer.nickname: peer.name for peer in targets}, query_host, TIMEOUT_S + EXTRA_TIMEOUT_S
-            )
-        unresponsive = sorted(missing)
+        peers = (peer for peer in status.peers if peer.is_reachable and not peer.is_local)
+        targets = {peer.nickname: peer.name for peer in peers if peer.name not in outdated}
+        replies, missing = await call_all_hosts(targets, query_host, TIMEOUT_S + EXTRA_TIMEOUT_S)
         responses = {name: reply for name, reply in sorted(replies.items()) if reply is not None}
-        remote_settings = {name: response.settings for name, response in responses.items()}
-        all_settings = {**settings, **remote_settings}
-        remote = [finding for response in responses.values() for finding in response.findings]
-        reported = [*local, *remote]
-        failing = {*unresponsive, *unreachable_hosts(status), *_hosts_with_link_faults(reported)}
-        findings = [
-            *reported,
-            *setting_mismatch_findings(host, settings[host], remote_settings),
-            *duplicate_address_findings(host, arp_replies, all_settings, failing, reported),
-            *proxy_arp_findings(host, arp_replies, all_settings, failing),
-            *default_route_findings(status.vip_owners, all_settings),
-            *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
-            *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in sorted(must_restart)),
-            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in sorted(outdated.values())),
-        ]
-        checked, unused = [host, *responses], hosts_possibly_off_on_purpose(status)
-        return NetworkObservations(
-            findings,
-            checked_hosts=checked,
-            unresponsive_hosts=[
-                *unresponsive,
-                *sorted(must_restart),
-                *(name for name in unreachable_hosts(status) if name not in unused),
-            ],
-            summary=summarise_mesh_size(status, 1 + len(responses)),
-            addresses=addresses,
-            usage=observe_usage(status, self._components.virtual_servers()),
-        )
+        return _RemoteResults(responses, sorted(missing), sorted(must_restart))
 
     def _list_outdated_hosts(self) -> dict[PeerName, str]:
         """Return the older hosts that no handshake has refused: those behind a 3.1.0 router, or in another cluster."""

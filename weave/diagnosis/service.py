@@ -5,7 +5,7 @@ A request of another router names its operation in the key "o". The module that 
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -77,112 +77,68 @@ from weave.system.shared_readings import share_readings
 from weave.wire import Plain, WireError
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dependencies:
+    """What the diagnosis reads from the router."""
+
+    settings: Settings
+    mesh: MeshService
+    linked: MultiClusterMeshView
+    datapath: Datapath
+    containers: AttachmentManager
+    report: Callable[[], Report]
+    is_gateway: Callable[[], bool]
+    last_answered_name: Callable[[], str]
+    last_unanswered_query: Callable[[float], tuple[str, int] | None]
+    flows: Flows
+    secondary_interfaces: Callable[[], Iterable[SecondaryInterfaceAttachment]]
+    components: ComponentRegistry
+    inventory: RuntimeInventory
+    foreign_interfaces: Callable[[], Sequence[ForeignInterface]]
+    probe_log: ProbeLog
+
+
 class DiagnosisService:
     """Owns the checkers and the tracer, which query the kernel, weave-npc and other routers."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        mesh: MeshService,
-        linked: MultiClusterMeshView,
-        datapath: Datapath,
-        containers: AttachmentManager,
-        report: Callable[[], Report],
-        is_gateway: Callable[[], bool],
-        last_answered_name: Callable[[], str],
-        last_unanswered_query: Callable[[float], tuple[str, int] | None],
-        flows: Flows,
-        secondary_interfaces: Callable[[], Iterable[SecondaryInterfaceAttachment]],
-        components: ComponentRegistry,
-        inventory: RuntimeInventory,
-        foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
-        probe_log: ProbeLog,
-    ) -> None:
-        self._secondary_interfaces = secondary_interfaces
-        self._probe_log = probe_log
-        self._cached_status = status = CachedResult(lambda: parse_status(report()))
-        reader = KernelStateReader(settings, datapath, containers, status, foreign_interfaces, probe_log)
-        self._npc_client = policy = NpcClient(
-            settings.socket.with_name(NPC_SOCKET_NAME), is_expected=settings.expect_npc
+    def __init__(self, router: Dependencies) -> None:
+        self._router = router
+        settings, components, containers = router.settings, router.components, router.containers
+        self._cached_status = status = CachedResult(lambda: parse_status(router.report()))
+        self._reader = reader = KernelStateReader(
+            settings, router.datapath, containers, status, router.foreign_interfaces, router.probe_log
         )
-        self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
-        self._published_tracer = PublishedPortTracer(self.tracer, inventory, containers.attachments, foreign_interfaces)
+        self._npc_client = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME), is_expected=settings.expect_npc)
+        self.tracer = Tracer(mesh=router.mesh, reader=reader, policy=self._npc_client, status=status)
+        self._published_tracer = PublishedPortTracer(
+            self.tracer, router.inventory, containers.attachments, router.foreign_interfaces
+        )
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
         self._collectors = CollectorSupervisor()
-        calls = CheckChannel(mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
-        self._startup_checker = StartupChecker(calls, status, inventory, containers.attached_at_by_mac)
-        self._capture_server = CaptureServer(linked, reader, status, tunnels)
-        prober = ContainerProber(linked, calls, reader, self._capture_server, components, probe_log)
-        self._name_checker = names = NameChecker(reader, policy, calls)
+        self._calls = calls = CheckChannel(router.mesh, CHECK, self._handle_check_request, 3 * MAX_PROBES)
+        self._startup_checker = StartupChecker(calls, status, router.inventory, containers.attached_at_by_mac)
+        self._capture_server = CaptureServer(router.linked, reader, status, tunnels)
+        prober = ContainerProber(router.linked, calls, reader, self._capture_server, components, router.probe_log)
+        self._name_checker = names = NameChecker(reader, self._npc_client, calls)
         self._path_checker = paths = PathChecker(self.tracer, prober, reader, calls, status, components, names)
         self._lan_checker = LanPathChecker(calls, paths, prober, self.tracer, status)
-        addresses = AddressChecker(paths, self._lan_checker, components, status, flows)
+        self._address_checker = addresses = AddressChecker(paths, self._lan_checker, components, status, router.flows)
         kube_services = KubeServiceChecker(is_in_pod=settings.is_in_pod)
         queries = QueryChecker(names, addresses, kube_services, components)
-        cluster = ClusterChecker(self.tracer, paths, addresses, kube_services, self._startup_checker)
-        coverage = PolicyCoverageChecker(
-            policy,
-            components,
-            inventory,
-            containers.attachments,
-            foreign_interfaces,
-            paths.list_listening_ports,
-            lambda: containers.selector_keys,
-        )
-        self._network_checker = NetworkChecker(
-            mesh=mesh,
-            calls=calls,
-            status=status,
-            host_checker=HostChecker(
-                settings, reader, policy, status, is_gateway, last_answered_name, last_unanswered_query
-            ),
-            collectors=self._collectors,
-            host_checks={
-                "the coverage of policies": coverage.check,
-                "the containers' DNS": queries.check_local_resolvers,
-                "the DNS process": DnsInterceptChecker(reader, containers.attachments).check,
-                "the containers' traffic": paths.traffic_checker.check_local_containers,
-                "the containers' disks": partial(check_container_disks, inventory),
-                "the runtimes' bridges": RuntimeBridgeChecker(reader, inventory).check,
-                "the bridges of VMs": check_guest_bridges,
-            },
-            initiator_probes={"the Kubernetes Services": cluster.check_services},
-            addresses=addresses,
-            workload_probes={
-                "Docker's resolver": DockerResolverChecker(reader, policy, flows).check,
-                "the pod network": cluster.check_pod_network,
-                "the egress rules": EgressChecker(calls, reader, prober, self.tracer).check,
-            },
-            flows=flows,
-            components=components,
-            inventory=inventory,
-        )
+        self._network_checker = self._build_network_checker(prober, queries, kube_services)
         self._connection_checker = ConnectionChecker(
             addresses, names, queries, kube_services, self._network_checker, components, status
         )
         self._dependency_checker = DependencyChecker(
             status=status,
-            flows=flows,
+            flows=router.flows,
             connections=self._connection_checker,
             names=names,
             network=self._network_checker,
             startup=self._startup_checker,
         )
-        self._address_checker, self._components = addresses, components
-        self._ingress_checker = IngressChecker(
-            calls=calls,
-            status=status,
-            reader=reader,
-            tracer=self.tracer,
-            paths=paths,
-            startup=self._startup_checker,
-            components=components,
-            inventory=inventory,
-            foreign_interfaces=foreign_interfaces,
-            is_gateway=is_gateway,
-            probe_log=probe_log,
-        )
-        self.support_bundles = BundleCollector(settings, calls, report)
+        self._ingress_checker = self._build_ingress_checker()
+        self.support_bundles = BundleCollector(settings, calls, router.report)
         self._finding_counts = Counter[tuple[str, str]]()
         self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: calls, CAPTURE: self._capture_server.rpc}
         self.components = (
@@ -192,6 +148,73 @@ class DiagnosisService:
                 metrics=self.metrics,
                 rejected_message_counts=self.rpc_rejection_counts,
             ),
+        )
+
+    def _build_network_checker(
+        self, prober: ContainerProber, queries: QueryChecker, kube_services: KubeServiceChecker
+    ) -> NetworkChecker:
+        router, reader, policy, paths = self._router, self._reader, self._npc_client, self._path_checker
+        containers, status = router.containers, self._cached_status
+        cluster = ClusterChecker(self.tracer, paths, self._address_checker, kube_services, self._startup_checker)
+        coverage = PolicyCoverageChecker(
+            policy,
+            router.components,
+            router.inventory,
+            containers.attachments,
+            router.foreign_interfaces,
+            paths.list_listening_ports,
+            lambda: containers.selector_keys,
+        )
+        host_checker = HostChecker(
+            router.settings,
+            reader,
+            policy,
+            status,
+            router.is_gateway,
+            router.last_answered_name,
+            router.last_unanswered_query,
+        )
+        return NetworkChecker(
+            mesh=router.mesh,
+            calls=self._calls,
+            status=status,
+            host_checker=host_checker,
+            collectors=self._collectors,
+            host_checks={
+                "the coverage of policies": coverage.check,
+                "the containers' DNS": queries.check_local_resolvers,
+                "the DNS process": DnsInterceptChecker(reader, containers.attachments).check,
+                "the containers' traffic": paths.traffic_checker.check_local_containers,
+                "the containers' disks": partial(check_container_disks, router.inventory),
+                "the runtimes' bridges": RuntimeBridgeChecker(reader, router.inventory).check,
+                "the bridges of VMs": check_guest_bridges,
+            },
+            initiator_probes={"the Kubernetes Services": cluster.check_services},
+            addresses=self._address_checker,
+            workload_probes={
+                "Docker's resolver": DockerResolverChecker(reader, policy, router.flows).check,
+                "the pod network": cluster.check_pod_network,
+                "the egress rules": EgressChecker(self._calls, reader, prober, self.tracer).check,
+            },
+            flows=router.flows,
+            components=router.components,
+            inventory=router.inventory,
+        )
+
+    def _build_ingress_checker(self) -> IngressChecker:
+        router = self._router
+        return IngressChecker(
+            calls=self._calls,
+            status=self._cached_status,
+            reader=self._reader,
+            tracer=self.tracer,
+            paths=self._path_checker,
+            startup=self._startup_checker,
+            components=router.components,
+            inventory=router.inventory,
+            foreign_interfaces=router.foreign_interfaces,
+            is_gateway=router.is_gateway,
+            probe_log=router.probe_log,
         )
 
     def rpc_rejection_counts(self) -> Counter[str]:
@@ -211,7 +234,7 @@ class DiagnosisService:
         """Compare the desired and the actual state on the path between two endpoints."""
         self._cached_status.invalidate()
         destination, port = split_destination(destination, port)
-        reject_secondary_ips(self._secondary_interfaces(), (source, destination))
+        reject_secondary_ips(self._router.secondary_interfaces(), (source, destination))
         status = self._cached_status()
         flow = flow_with_target_port(status, destination, parse_flow(port))
         if (published := await self._published_tracer.trace(status, source, destination, flow)) is not None:
@@ -263,7 +286,7 @@ class DiagnosisService:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(find_unknown_hosts)
             nursery.start_soon(self._probe_ingress, ingress, name)
-            servers = self._components.virtual_servers()
+            servers = self._router.components.virtual_servers()
             site = await observe_proxy_vips(self._cached_status(), self._address_checker, servers, name)
         summary = f"{name}: {pluralise(sum(probe.is_served for probe in ingress), 'request')} answered"
         symptoms = [
@@ -298,7 +321,7 @@ class DiagnosisService:
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         destination, port = split_destination(destination, port)
-        reject_secondary_ips(self._secondary_interfaces(), (source, destination))
+        reject_secondary_ips(self._router.secondary_interfaces(), (source, destination))
         flow = replace(parse_flow(port), should_repair_datapath=repair)
         published = await self._published_tracer.trace(self._cached_status(), source, destination, flow)
         if published is None or not published.trace.policy_denials:
@@ -312,7 +335,7 @@ class DiagnosisService:
     async def _observe_network_and_sites(self) -> NetworkObservations:
         started_at = trio.current_time()
         report = self._cached_status().raw_report
-        assert report is not None
+        assert report is not None, "`parse_status` keeps the report"
         directory = build_directory(report)
         sites: list[SiteObservations] = []
         ingress: list[IngressProbe] = []
@@ -349,7 +372,7 @@ class DiagnosisService:
             "uplink": lambda body: handle_gateway_request(self._cached_status(), body),
             "snat": lambda body: handle_gateway_request(self._cached_status(), body),
             "ingress": self._ingress_checker.handle_request,
-            "connect": lambda body: handle_connect_request(self._cached_status(), self._probe_log, body),
+            "connect": lambda body: handle_connect_request(self._cached_status(), self._router.probe_log, body),
             "bundle": self.support_bundles.serve_chunk,
             "watch": self._capture_server.handle_capture_request,
             "count": self._capture_server.handle_capture_request,

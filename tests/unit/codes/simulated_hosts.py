@@ -45,7 +45,7 @@ from weave.diagnosis.findings.site_responses import HttpResponse, Page
 from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
 from weave.diagnosis.kubernetes import api_reader
 from weave.diagnosis.results import HopPacketCounts
-from weave.diagnosis.service import DiagnosisService
+from weave.diagnosis.service import Dependencies, DiagnosisService
 from weave.diagnosis.trace.messages import encode_findings, encode_host_settings
 from weave.features.flows.probes import ProbeLog
 from weave.features.traffic.services import findings as services
@@ -542,7 +542,8 @@ class _Router:
         }
         dependencies["inventory"].set_unready_containers("docker", read("unready_containers"))
         dependencies["inventory"].failure_sources.subscribe(partial(_read_async, "runtime_failures"))
-        self.diagnosis = DiagnosisService(_parse_options(read("options"), read("is_in_pod")), **dependencies)
+        settings = _parse_options(read("options"), read("is_in_pod"))
+        self.diagnosis = DiagnosisService(Dependencies(settings=settings, **dependencies))
 
     async def run(self) -> None:
         _current.set(self.place)
