@@ -228,12 +228,12 @@ class NameChecker:
         """Return whether policy may deny the query that Docker's resolver forwards, which is not marked as a probe."""
         if conf.servers != (DOCKER_DNS,) or conf.docker_container_upstream != conf.docker_upstream:
             return False
-        servers = [
-            address for address in map(ip_address, conf.docker_upstream) if address.version == src.address.version
-        ]
-        return any(
-            await gather(lambda server: self._npc_client.may_deny(src.address, server, "udp", DNS_PORT), servers)
-        )
+        for server in map(ip_address, conf.docker_upstream):
+            if server.version == src.address.version and await self._npc_client.may_deny(
+                src.address, server, "udp", DNS_PORT
+            ):
+                return True
+        return False
 
     async def _evaluate_responses(
         self,

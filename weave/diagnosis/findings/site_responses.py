@@ -378,8 +378,9 @@ def find_https_warning(proxy: LocalProxy, site: ProxiedSite, exchanges: Sequence
 
 def describe_denial(proxy: LocalProxy, site: ProxiedSite, server: DirectResponse, denial: Finding) -> Finding:
     """Return the fault of a site for which policy denies the proxy's connection to a server."""
-    fields = {"proxy": proxy.name, "url": site.name, "backend": server.backend, "error": denial.cause}
-    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding(**fields)
+    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding(
+        proxy=proxy.name, url=site.name, backend=server.backend, error=denial.cause
+    )
     return replace(fault, remedy=denial.remedy, fix_command=denial.fix_command, container=server.container)
 
 

@@ -107,9 +107,9 @@ class SiteProber:
         async def find(server: SiteBackend) -> Finding | None:
             destination = named_endpoint_at(self._status, server.address)
             denial = await self._denials.find_denial(proxy, destination, server.port)
-            return denial and describe_denial(
-                self._proxy, site, self._name_server(server.address, HttpResponse()), denial
-            )
+            if denial is None:
+                return None
+            return describe_denial(self._proxy, site, self._name_server(server.address, HttpResponse()), denial)
 
         logins = [*filter(None, map(self._find_login_server, list_login_servers(site)))]
         faults = await gather(find, [*logins, *site.backends[:MAX_BACKENDS]])

@@ -79,7 +79,8 @@ def link_dependencies(
             failed.append(_FailedConnection(dependency, error, client_ids))
         else:
             untested += [finding for finding in result.findings if finding.has_code(codes.ADDRESS_NOT_TESTED)]
-            working += [dependency] if result.path_results else []
+            if result.path_results:
+                working.append(dependency)
     failed.sort(key=lambda connection: (connection.is_inferred, -len(connection.client_ids)))
     linked, causes = list(findings), []
     for connection in failed:
@@ -114,9 +115,8 @@ def _name_working_servers(finding: Finding, working: Sequence[DependencyObservat
     if not servers:
         return finding
     listed = abbreviate_list(servers, MAX_LISTED)
-    return replace(
-        finding, remedy=f"{finding.remedy}, and of {listed}, which it reaches, but which may refuse its login"
-    )
+    remedy = f"{finding.remedy}, and of {listed}, which it reaches, but which may refuse its login"
+    return replace(finding, remedy=remedy)
 
 
 def _find_error(dependency: DependencyObservations, result: CheckResult) -> Finding | None:
