@@ -157,7 +157,7 @@ def _unowned_vip_finding(vip: VipReport) -> Finding:
 def vip_configuration_warnings(vips: Sequence[VipReport]) -> list[str]:
     """Return warnings for VIPs that no host can own, and for unknown nicknames among preferred or excluded hosts."""
     unknown = [
-        f"no reachable host has the nickname {name}; to list the hosts, run `weave status peers`"
+        f"no single reachable host has the nickname {name}; to list the hosts, run `weave status peers`"
         for vip in vips
         for name in (*vip.get("PreferredHosts", ()), *vip.get("ExcludedHosts", ()))
         if all(host["NickName"].lower() != name for host in vip["Hosts"])

@@ -38,6 +38,7 @@ class OverviewRenderer:
         self._dns_records: Sequence[DnsRecordReport] | None = None
         self._networks: Sequence[NetworkReport] = ()
         self._container_count_by_peer: Counter[str] = Counter()
+        self._nicknames: Mapping[str, str] = {}
         self._containers_and_dns_json = ""
         self._overview_cache_key: object = None
         self._overview_json = ""
@@ -51,7 +52,10 @@ class OverviewRenderer:
         """
         endpoints = report["Endpoints"]
         names = None if report["DNS"] is None else report["DNS"]["Entries"]
-        if endpoints is not self._endpoints or names is not self._dns_records or networks != self._networks:
+        nicknames = list_unique_nicknames(report)
+        has_same_rows = endpoints is self._endpoints and names is self._dns_records
+        if not has_same_rows or networks != self._networks or nicknames != self._nicknames:
+            self._nicknames = nicknames
             self._endpoints = endpoints
             self._dns_records = names
             self._networks = networks
@@ -97,6 +101,7 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
     from weave.diagnosis.findings.mesh import unreachable_hosts  # loaded when the web UI is opened
     from weave.diagnosis.status import parse_status
 
+    nicknames = list_unique_nicknames(report)
     return {
         "Host": report["Router"]["NickName"],
         "Version": report["Version"],
@@ -109,7 +114,7 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
                 "Status": ipam["Status"],
                 "Owners": [
                     {
-                        "Host": owner["Nickname"] or owner["Peer"],
+                        "Host": nicknames[owner["Peer"]],
                         "Addresses": owner["IPs"],
                         "Percent": owner["Percent"],
                         "InUse": owner["Active"],
@@ -185,12 +190,13 @@ def _container_and_dns_rows(
     dns = report["DNS"]
     domain, entries = ("", []) if dns is None else (dns["Domain"], dns["Entries"])
     names = {row["Address"]: row["Hostname"] for row in reversed(entries)}
-    hosts = {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
+    hosts = list_unique_nicknames(report)
     network_of = _NetworkNameResolver(networks).find_name
     return {
         "Containers": [
             {
                 **_container_row(rows, names, domain),
+                "Host": hosts.get(rows[0]["Peer"]) or rows[0]["NickName"] or rows[0]["Peer"],
                 "Title": member.container_name,
                 "Workload": member.workload_name,
                 "Project": member.project,
@@ -218,7 +224,6 @@ def _container_row(interfaces: Sequence[EndpointReport], names: Mapping[str, str
     name = next((names[address] for address in addresses if address in names), "")
     return {
         "ID": row["ContainerID"],
-        "Host": row["NickName"] or row["Peer"],
         "Addresses": addresses,
         "Name": name.removesuffix(f".{domain}").rstrip("."),
         "Labels": decode_policy_labels(row["Labels"]),

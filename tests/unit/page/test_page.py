@@ -275,3 +275,14 @@ async def test_checks_are_rate_limited(tmp_path):
     async with running_page(tmp_path / "s", control=healthy()):
         statuses = [await status_of(tmp_path / "s", CHECK, *OWN_PAGE) for _ in range(CHECKS_PER_MINUTE + 1)]
     assert statuses == [200] * CHECKS_PER_MINUTE + [429]
+
+
+def test_each_container_is_on_one_of_the_hosts_that_share_a_nickname():
+    shared = report()
+    for row in (shared["Router"], *shared["Router"]["Peers"], *shared["Endpoints"]):
+        row["NickName"] = "pi"
+    overview = json.loads(OverviewRenderer(json.dumps).render(shared)[0])
+    hosts = {host["Name"] for host in overview["Hosts"]}
+    assert len(hosts) == len(shared["Router"]["Peers"]) > 1
+    assert overview["Containers"]
+    assert {row["Host"] for row in (*overview["Containers"], *overview["Names"])} <= hosts

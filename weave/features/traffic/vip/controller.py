@@ -334,6 +334,10 @@ class VipController:
             for vip, request in self._merged_requests.items()
         ]
 
+    def local_nickname(self) -> str:
+        """Return the name of this host in the reports."""
+        return self._nickname(self._local_peer)
+
     def drained_peers(self) -> list[PeerName]:
         """Return the drained hosts, whether they are reachable or not."""
         return self._claims.drained_peers()

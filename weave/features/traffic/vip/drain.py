@@ -36,10 +36,9 @@ RELEASE_TIMEOUT_S = 26.0
 class HostDrainController:
     """Stores whether this host is drained, and passes the setting to the features."""
 
-    def __init__(self, store: Store, vips: VipController, nickname: str) -> None:
+    def __init__(self, store: Store, vips: VipController) -> None:
         self._store = store
         self._vips = vips
-        self._nickname = nickname
         self._is_drained = self._is_cordoned = False
         self._lock = trio.Lock()
         self._incomplete_handovers: list[str] | None = None
@@ -143,10 +142,11 @@ class HostDrainController:
         self._vips.set_cordoned(is_cordoned)
 
     def _last_backend_warnings(self) -> Iterator[str]:
+        nickname = self._vips.local_nickname()
         for service in chain.from_iterable(self.get_service_reports.all_results()):
             hosts = {backend["NickName"] for backend in service["Backends"]}
             serving = {backend["NickName"] for backend in service["Backends"] if backend["State"] == "up"}
-            if self._nickname in hosts and serving <= {self._nickname}:
+            if nickname in hosts and serving <= {nickname}:
                 yield (
                     f"the service {service['Name']} has no ready backend on another host, so it refuses new connections"
                 )

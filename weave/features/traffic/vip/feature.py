@@ -27,7 +27,7 @@ class VipFeature:
             settings, core.mesh, core.presence, core.exposure, core.synced, core.hosts.directory
         )
         core.hosts.on_protected_addresses.subscribe(self.protect_addresses)
-        self.drain = HostDrainController(core.mirrored_store, self.controller, settings.nickname)
+        self.drain = HostDrainController(core.mirrored_store, self.controller)
         self.drain.on_drain_changed.subscribe(core.vip_gateways.set_drained)
         self._core = core
         self.snat_hosts = SnatHostMonitor(core.presence, self.controller.handover, self._find_hosts_by_address)
