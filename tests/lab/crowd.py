@@ -12,16 +12,40 @@ from ipaddress import ip_address, ip_interface
 import trio
 
 from weave.controllers.containers.endpoints import CHANNEL, encode_endpoint
+from weave.mesh import channels
 from weave.mesh.core import MeshCore
 from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity, KeyVerifier
+from weave.mesh.members.network_identity import RingRef
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, MeshServiceConfig
+from weave.model.names import PeerName
 from weave.net.model import Endpoint
 
 PORT = 6783
 FIRST = ip_address("10.46.0.1")
 """In the last blocks of the default range, which no host of a small lab comes to give out."""
+
+
+class NoRing:
+    """The address space of a new host. A router refuses a peer that says nothing about its network."""
+
+    gossip_channel = channels.IPAM
+
+    def decode_ring(self, _key: bytes, _value: bytes) -> None:
+        return None
+
+    def rings(self) -> frozenset[RingRef]:
+        return frozenset()
+
+    def is_solo(self) -> bool:
+        return False
+
+    def is_rejoining(self) -> bool:
+        return False
+
+    def owners(self) -> frozenset[PeerName]:
+        return frozenset()
 
 
 def endpoints(count: int) -> list[Endpoint]:
@@ -53,6 +77,7 @@ def service(own: str) -> MeshService:
         config=MeshConfig(),
         rng=random.SystemRandom(),
         now=trio.current_time(),
+        address_space=NoRing(),
     )
     return MeshService(
         identity,
