@@ -66,6 +66,8 @@ class _Client:
     """The container as an argument of `weave check FROM TO`; empty if it must not send probes."""
     proxy_host: str = ""
     """The host of a proxy in which a site fails."""
+    has_exited: bool = False
+    """The container has exited, and Docker does not restart it."""
 
 
 class _Connection(NamedTuple):
@@ -193,9 +195,10 @@ async def _list_connections(status: RouterStatus, flows: Flows, client: _Client)
             for server in servers
             if backends.isdisjoint(_list_server_ids(server, _find_reachable_endpoints(status, server)))
         ]
-    # A new container that reaches some servers may have been configured to use no others.
+    # A new container may no longer use the servers of its predecessors: it reaches others, or may have run for days.
     has_connected = any(server.own_flows and not server.is_denied for server in servers)
-    return [_Connection(client, server, has_connected and not server.own_flows) for server in servers[:MAX_SERVERS]]
+    may_differ = has_connected or client.has_exited
+    return [_Connection(client, server, may_differ and not server.own_flows) for server in servers[:MAX_SERVERS]]
 
 
 def _list_proxies(status: RouterStatus) -> list[Endpoint]:
@@ -225,12 +228,16 @@ def _list_clients(status: RouterStatus, findings: Sequence[Finding]) -> list[_Cl
 def _build_client(status: RouterStatus, symptoms: Sequence[tuple[ContainerRef, Finding]]) -> _Client:
     container, first = max(symptoms, key=lambda symptom: bool(symptom[0].workload))
     has_failed = any(finding.has_code(*FAILURES) for _, finding in symptoms)
-    is_restarting = any(finding.has_code(codes.CONTAINER_NOT_RUNNING) for _, finding in symptoms)
+    exits = [finding for _, finding in symptoms if finding.has_code(codes.CONTAINER_NOT_RUNNING)]
     endpoint = next((row for row in status.endpoints if row.container_id == container.container_id), None)
     if endpoint is None:
-        return _Client(container, _with_host(container.workload or container.name, first.host), has_failed, "")
-    client = _as_suspect(status, container, endpoint)
-    return client if has_failed and not is_restarting else replace(client, has_failed=has_failed, source="")
+        client = _Client(container, _with_host(container.workload or container.name, first.host), has_failed, "")
+    else:
+        client = _as_suspect(status, container, endpoint)
+    if has_failed and not exits:
+        return client
+    has_exited = any(Qualifier.RESTARTING not in finding.qualifiers for finding in exits)
+    return replace(client, has_failed=has_failed, source="", has_exited=has_exited)
 
 
 def _as_suspect(status: RouterStatus, container: ContainerRef, endpoint: Endpoint) -> _Client:

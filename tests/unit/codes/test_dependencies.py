@@ -161,6 +161,12 @@ def test_a_failing_application_has_its_working_servers_as_suspects(rows: list, n
     assert ("and of blog/db, which it reaches" in finding["Remedy"]) == names_server
 
 
+@pytest.mark.parametrize(("client", "first"), [(WEB, "server-gone"), (PREDECESSOR, "container-not-running")])
+def test_a_removed_server_explains_a_single_crash_only_of_its_own_client(client: dict[str, str], first: str) -> None:
+    single_crash = replace(crash(), qualifiers=frozenset())
+    assert check(reported(single_crash), flows(flow(CACHE, client)))["Findings"][0]["Code"] == first
+
+
 def test_a_denied_client_that_does_not_fail_keeps_the_verdict_ok() -> None:
     report = check(waiting_for(H1.container_ip), flows(denial()))
     assert report["Verdict"]["State"] == "ok"
