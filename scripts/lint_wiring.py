@@ -14,7 +14,7 @@ from pathlib import Path
 
 import grimp
 
-PACKAGES = ("weave/router", "weave/controllers", "weave/features", "weave/diagnosis")
+PACKAGES = ("weave/router", "weave/controllers", "weave/traffic", "weave/runtimes", "weave/features", "weave/diagnosis")
 LIBRARY_SETTINGS = frozenset({"shield", "deadline", "check_hostname", "verify_mode"})
 """`trio.CancelScope` and `ssl.SSLContext` are configured by assignment."""
 

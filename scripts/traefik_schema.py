@@ -1,10 +1,10 @@
-"""Print the options that Traefik accepts as labels, for weave/features/traffic/sites/traefik/schema.json.
+"""Print the options that Traefik accepts as labels, for weave/traffic/sites/traefik/schema.json.
 
-    scripts/traefik_schema.py build/traefik/bin/traefik > weave/features/traffic/sites/traefik/schema.json
+    scripts/traefik_schema.py build/traefik/bin/traefik > weave/traffic/sites/traefik/schema.json
 
 Traefik decodes its dynamic configuration by reflection, so its executable describes every option. This script reads
 those type descriptors from a 64-bit, little-endian ELF file. Their layout is that of Go's package `internal/abi`.
-`weave.features.traffic.sites.traefik.labels` describes the output.
+`weave.traffic.sites.traefik.labels` describes the output.
 """
 
 import json

@@ -40,7 +40,7 @@ SETTLE_S = 1.0
 TIMED_ROUTER = """
 import sys, time
 from weave.router.__main__ import main
-from weave.features.runtimes.docker.driver.ipam import DockerIpamDriver
+from weave.runtimes.docker.driver.ipam import DockerIpamDriver
 
 async def timed(self, request, request_address=DockerIpamDriver.request_address, log=open(sys.argv[1], "w", 1)):
     started_at = time.monotonic()

@@ -20,16 +20,16 @@ from bench.framework.harness import CannotMeasure, need_program, need_root, run,
 from bench.framework.report import AT_MOST, Result, Row, Verdict
 from bench.framework.stats import interleaved, ratios, ratios_to_median
 from bench.testbed.processes import answering, cpu_seconds
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.slots import assign_hash_slots
-from weave.features.traffic.services.namespaces import ServiceClient
-from weave.features.traffic.services.tables import ContainerServiceTables
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import UNDERLAY, namespace
 from weave.lab.state import load
 from weave.model.addresses import parse_address
 from weave.net.host.namespace import new_namespace
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.balancing.slots import assign_hash_slots
+from weave.traffic.services.namespaces import ServiceClient
+from weave.traffic.services.tables import ContainerServiceTables
 
 NAME = "services"
 MEASURED = "a service beside its container and haproxy: connections, throughput; a change in the tables of 100 clients"

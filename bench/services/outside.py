@@ -21,10 +21,10 @@ from bench.framework.harness import CannotMeasure, need_root, run, scratch
 from bench.framework.report import AT_MOST, Result, Row, Verdict
 from bench.framework.stats import ratios
 from bench.testbed.processes import answering
-from weave.features.traffic.vip.lan import LEASE_ADDRESS
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace
+from weave.traffic.vip.lan import LEASE_ADDRESS
 
 NAME = "outside"
 MEASURED = "time without an answer at an outside address after a power cut and after a stop of its holder; keepalived"

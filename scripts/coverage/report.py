@@ -15,7 +15,11 @@ DATA = ROOT / "build/coverage"
 def package_of(path: Path) -> str:
     """Return the package that a file is counted in: a top-level package of weave, a group of features, or the store."""
     directories = path.resolve().relative_to(ROOT).parent.parts
-    return ".".join(directories[: 3 if directories[:2] == ("weave", "features") else 2])
+    return ".".join(
+        directories[
+            : 3 if directories[:2] in {("weave", "features"), ("weave", "runtimes"), ("weave", "traffic")} else 2
+        ]
+    )
 
 
 def main() -> None:

@@ -15,7 +15,7 @@ import pytest
 from tests.deploy.operator import COMMAND_TIMEOUT_S, PROJECT, Operator, operator_with_hosts
 from tests.lab.dockerd import IMAGE
 from tests.lab.world import LAB
-from tests.unit.cli.remote.file_trees import describe_tree, fill_tree
+from tests.unit.deployer.file_trees import describe_tree, fill_tree
 from weave.lab import probes
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(600)]

@@ -15,7 +15,7 @@ from tests.deploy.operator import Operator, operator_with_hosts
 from tests.deploy.shop import CLIENT, PYTHON, SERVICE_NAME, SETTLE_S, count_lost, send_load, server
 from tests.lab.world import LAB
 from weave.api.replacements import Phase
-from weave.features.runtimes.docker.replacement.switch import HOLD_S
+from weave.runtimes.docker.replacement.switch import HOLD_S
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(600)]
 PATHS = ("web", SERVICE_NAME, "cached:web")

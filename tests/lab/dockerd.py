@@ -19,9 +19,9 @@ from tests.lab.busybox import rootfs
 from tests.lab.releases import release
 from tests.lab.world import TRUSTED, World, fresh
 from tests.programs import UNPACKED, program
-from weave.features.runtimes.docker.driver.aliases import NAMES
 from weave.lab import kernel, probes
 from weave.lab.names import namespace
+from weave.runtimes.docker.driver.aliases import NAMES
 
 READY_S = 180.0
 """A starting daemon answers no command until it has restarted all its containers."""

@@ -14,15 +14,15 @@ from itertools import count
 from math import inf
 from random import Random
 
-from weave.features.traffic.vip import events
-from weave.features.traffic.vip.election import AnnouncerKind, VipClaim
-from weave.features.traffic.vip.eligibility import Nic
-from weave.features.traffic.vip.lan import RESTART_LEASE_S
-from weave.features.traffic.vip.lifecycle import VipLifecycle
-from weave.features.traffic.vip.limits import LEASE_S, PROBE_TIMEOUT_S, RENEWAL_S
-from weave.features.traffic.vip.reasons import DRAINED
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.names import PeerName
+from weave.traffic.vip import events
+from weave.traffic.vip.election import AnnouncerKind, VipClaim
+from weave.traffic.vip.eligibility import Nic
+from weave.traffic.vip.lan import RESTART_LEASE_S
+from weave.traffic.vip.lifecycle import VipLifecycle
+from weave.traffic.vip.limits import LEASE_S, PROBE_TIMEOUT_S, RENEWAL_S
+from weave.traffic.vip.reasons import DRAINED
 
 MESH_TIMEOUT_S = 8.0
 GOSSIP_S = 0.05

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from random import Random
 
 from tests.sim.vip_lan import CLIENT_SEGMENT, Host, Lan
-from weave.features.traffic.vip import events
-from weave.features.traffic.vip.limits import BACKOFF_S
 from weave.model.addresses import IPAddress
+from weave.traffic.vip import events
+from weave.traffic.vip.limits import BACKOFF_S
 
 FAULTS_PER_SEED = 5
 SETTLE_S = 20.0

@@ -159,7 +159,7 @@ def continuous_requests(lab: DockerHosts, *servers: str) -> Iterator[list[str]]:
 def test_the_schema_is_that_of_traefik() -> None:
     script = [sys.executable, PROJECT / "scripts/traefik_schema.py", proxies.TRAEFIK]
     extracted = subprocess.run(script, capture_output=True, text=True, check=True).stdout
-    assert extracted == (PROJECT / "weave/features/traffic/sites/traefik/schema.json").read_text(encoding="utf-8")
+    assert extracted == (PROJECT / "weave/traffic/sites/traefik/schema.json").read_text(encoding="utf-8")
 
 
 def comparable(config: dict[str, Any], provider: str) -> dict[str, Any]:

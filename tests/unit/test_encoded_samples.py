@@ -29,15 +29,6 @@ from weave.features.policy.policy_set import storage as policy_storage
 from weave.features.policy.policy_set.gossip import CHUNKS
 from weave.features.policy.policy_set.hold import storage as lag_storage
 from weave.features.revocation.controller import RECORDS
-from weave.features.runtimes.docker.connectivity import records as docker
-from weave.features.runtimes.docker.images import ORIGINS
-from weave.features.runtimes.docker.reattach import SPECS
-from weave.features.runtimes.docker.weave_net.record import TAKEOVERS
-from weave.features.runtimes.secondary import records as secondary
-from weave.features.traffic.services import gossip as services
-from weave.features.traffic.services.publish.gossip import STATUSES
-from weave.features.traffic.sites import gossip as sites
-from weave.features.traffic.vip.gossip import HOST_ENTRY
 from weave.kube.node import membership
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.members.network_identity import NETWORK_CLAIM
@@ -45,6 +36,15 @@ from weave.mesh.routing import topology
 from weave.model.names import PeerName
 from weave.net.crypt import key_messages
 from weave.net.sleeve.control import messages as sleeve
+from weave.runtimes.docker.connectivity import records as docker
+from weave.runtimes.docker.images import ORIGINS
+from weave.runtimes.docker.reattach import SPECS
+from weave.runtimes.docker.weave_net.record import TAKEOVERS
+from weave.runtimes.secondary import records as secondary
+from weave.traffic.services import gossip as services
+from weave.traffic.services.publish.gossip import STATUSES
+from weave.traffic.sites import gossip as sites
+from weave.traffic.vip.gossip import HOST_ENTRY
 from weave.wire import Plain, pack, unpack
 
 SAMPLES = [json.loads(line) for line in Path(__file__).with_name("encoded_samples.jsonl").read_text().splitlines()]

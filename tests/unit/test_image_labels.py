@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from store.memory import MemoryStore
-from tests.unit.features.runtimes.docker.cached import cache_of
-from tests.unit.features.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
+from tests.unit.runtimes.docker.cached import cache_of
+from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.features.runtimes.docker import inventory
-from weave.features.runtimes.docker.engine import NoSuchObject
-from weave.features.runtimes.docker.images import LabelOriginRecord
-from weave.features.runtimes.podman.inventory import list_podman_containers
 from weave.model.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAMESPACE, Labels
+from weave.runtimes.docker import inventory
+from weave.runtimes.docker.engine import NoSuchObject
+from weave.runtimes.docker.images import LabelOriginRecord
+from weave.runtimes.podman.inventory import list_podman_containers
 
 CONTAINER, IMAGE = "c" * 64, "1" * 64
 BUILT = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "web"}

@@ -16,14 +16,14 @@ FILES = sorted(path for package in ("weave", "store") for path in (ROOT / packag
 UNUSED = (
     "dnslib",
     "pyroute2",
-    "weave.features.traffic.bgp.controller",
-    "weave.features.traffic.bgp.session",
+    "weave.traffic.bgp.controller",
+    "weave.traffic.bgp.session",
     "weave.features.clusters.controller",
     "weave.diagnosis.findings",
     "weave.diagnosis.service",
-    "weave.features.runtimes.docker.controller",
-    "weave.features.runtimes.podman.controller",
-    "weave.features.runtimes.published_ports.controller",
+    "weave.runtimes.docker.controller",
+    "weave.runtimes.podman.controller",
+    "weave.runtimes.published_ports.controller",
     "weave.features.policy.policy_rollback.controller",
     "weave.features.revocation.controller",
     "weave.net.crypt.cleanup",
@@ -98,7 +98,7 @@ def test_a_daemon_starts_without_openssl(program: str) -> None:
     assert loaded_modules(run_help(program)) & OPENSSL == set()
 
 
-@pytest.mark.parametrize("module", ["weave.net.sleeve.main", "weave.controllers.networks.dns_process_main"])
+@pytest.mark.parametrize("module", ["weave.net.sleeve.main", "weave.controllers.dns.dns_process_main"])
 def test_a_child_process_of_the_router_starts_without_openssl(module: str) -> None:
     modules = loaded_modules(
         "import contextlib, runpy\nsys.argv[1:] = []\n"
@@ -111,7 +111,7 @@ def test_a_child_process_of_the_router_starts_without_openssl(module: str) -> No
 def test_a_router_loads_ssl_at_its_first_use() -> None:
     modules = loaded_modules(
         "import weave.router.__main__, weave.router.router\n"
-        "from weave.features.traffic.services.backends.health_checks import tls_context\n"
+        "from weave.traffic.services.backends.health_checks import tls_context\n"
         "tls_context()"
     )
     assert "ssl" in modules

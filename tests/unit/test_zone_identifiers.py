@@ -10,12 +10,12 @@ from weave.api.services import parse_external_ips
 from weave.controllers.containers.endpoints import decode_endpoint
 from weave.controllers.networks.registry import NETWORKS
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.traffic.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.model import addresses
 from weave.model.names import PeerName
 from weave.model.resolv_conf import parse_name_servers
 from weave.nft.hooks import quote_ifname
+from weave.traffic.services.gossip import decode_definition
 from weave.wire import WireError, pack
 
 ZONES = ["eth0", "1", "x } ; table inet other {"]

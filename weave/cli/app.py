@@ -16,7 +16,8 @@ import click
 from weave import __version__
 from weave.api.client import Refused
 from weave.api.codes import finding_types_by_code
-from weave.cli.common import GroupWithSuggestions, router_option_hint, suggest_similar_name, trim_argument_whitespace
+from weave.api.text.formatting import suggest_similar_name
+from weave.cli.common import GroupWithSuggestions, router_option_hint, trim_argument_whitespace
 from weave.cli.diagnosis.finding_help import explain_code
 from weave.cli.removed_commands import removed_command_message, removed_command_shell_output, removed_option_message
 from weave.errors import WeaveError
@@ -32,7 +33,7 @@ GROUPS = {
     },
     "Set up a host": {
         "install": ("host.install", "install", "Install the router as a systemd service."),
-        "provision": ("remote.provision.command", "provision", "Install or upgrade other hosts through ssh."),
+        "provision": ("deployer.provision", "provision", "Install or upgrade other hosts through ssh."),
         "invite": ("host.peers", "invite", "Create a token with which another host can join."),
         "join": ("host.install", "join", "Install the service, and join an existing network."),
         "config": ("host.config", "config", "Read or change the options of the service."),
@@ -43,7 +44,7 @@ GROUPS = {
         "from-weave-net": ("migration.command", "from_weave_net", "Translate Weave Net's DaemonSet to Helm values."),
     },
     "Containers and traffic": {
-        "compose": ("remote.compose.command", "compose", "Run a Compose project on several hosts through ssh."),
+        "compose": ("deployer.compose", "compose", "Run a Compose project on several hosts through ssh."),
         "attach": ("containers.attach", "attach", "Attach a container to the network."),
         "detach": ("containers.attach", "detach", "Detach a container from the network."),
         "network": ("status.networks", "network", "List the Docker and Podman networks of all hosts."),

@@ -4,14 +4,14 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Callable, Iterable, Sequence
-from difflib import get_close_matches
+from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Any
 
 import click
 
 from weave.api.client import Client
+from weave.api.text.formatting import suggest_similar_name
 from weave.cli.tables import Terminal
 from weave.config.advice import config_command_hint
 
@@ -71,12 +71,6 @@ def print_token(instruction: str, token: str) -> None:
     """Print an invitation token. On a terminal it has its own line, for copying; scripts get a single line."""
     separator = "\n" if sys.stdout.isatty() else " "
     click.echo(f"{instruction}:{separator}{token}")
-
-
-def suggest_similar_name(argument: str, known: Iterable[str]) -> str:
-    """Return `; did you mean ...?` if a mistyped word resembles a known word, otherwise an empty string."""
-    close = get_close_matches(argument, list(known), n=1)
-    return f"; did you mean `{close[0]}`?" if close else ""
 
 
 def router_option_hint(option: str) -> str:

@@ -12,8 +12,8 @@ from weave.controllers.lazy import LazyFeature
 from weave.controllers.router_core import RouterCore
 from weave.controllers.rpc import CAPTURE, CHECK, TRACE, refuse_until_restart
 from weave.features.flows.controller import FlowController
-from weave.features.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.model.names import PeerName
+from weave.runtimes.secondary.controller import SecondaryInterfaceController
 
 if TYPE_CHECKING:
     from weave.diagnosis.service import DiagnosisService

@@ -194,7 +194,7 @@ def systemd_service_state() -> str:
 
 def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
     """Stop the services and remove the installed files, except edited files; yield a status line per file."""
-    from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
+    from weave.controllers.dns.dns_process_client import end_orphaned_dns_process
 
     if has_systemd(root):
         _systemctl("disable", "--now", *UNITS)

@@ -10,7 +10,7 @@ from dataclasses import astuple
 from functools import partial
 from pathlib import Path
 
-from weave.controllers.networks.dns_intercept import open_dns_nfqueue
+from weave.controllers.dns.dns_intercept import open_dns_nfqueue
 from weave.errors import EnvironmentFailure
 from weave.install.kernel import FILTER_HOOK, KernelOption, find_missing_options, ruleset_probe
 from weave.model.addresses import ip_address, ip_network

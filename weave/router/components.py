@@ -39,23 +39,23 @@ from weave.features.policy.policy_guard import feature as policy_guard
 from weave.features.policy.policy_rollback import feature as policy_rollback
 from weave.features.policy.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
-from weave.features.runtimes.docker import feature as docker
-from weave.features.runtimes.podman import feature as podman
-from weave.features.runtimes.published_ports import feature as published_ports
-from weave.features.runtimes.secondary import feature as networks
-from weave.features.traffic.bgp import feature as bgp
-from weave.features.traffic.egress import feature as egress
-from weave.features.traffic.external_ips import feature as external_ips
-from weave.features.traffic.load_balancers import feature as load_balancers
-from weave.features.traffic.services import feature as services
-from weave.features.traffic.sites import feature as sites
-from weave.features.traffic.via import feature as via
-from weave.features.traffic.vip import feature as vip
 from weave.mesh.invitations import JOIN_PREVIEW, TOKEN_BYTES, make_token
 from weave.mesh.limits import FLOOR_DELAY_S
 from weave.router.invitation import build_invitation, build_join_settings, public_join_settings
 from weave.router.metrics import datapath_metrics, mesh_metrics, sleeve_metrics
 from weave.router.status_report import status_report
+from weave.runtimes.docker import feature as docker
+from weave.runtimes.podman import feature as podman
+from weave.runtimes.published_ports import feature as published_ports
+from weave.runtimes.secondary import feature as networks
+from weave.traffic.bgp import feature as bgp
+from weave.traffic.egress import feature as egress
+from weave.traffic.external_ips import feature as external_ips
+from weave.traffic.load_balancers import feature as load_balancers
+from weave.traffic.services import feature as services
+from weave.traffic.sites import feature as sites
+from weave.traffic.via import feature as via
+from weave.traffic.vip import feature as vip
 
 if TYPE_CHECKING:
     from weave.diagnosis.service import DiagnosisService

@@ -21,7 +21,7 @@ from weave.config.open_ports import required_inbound_ports
 from weave.config.settings import Settings
 from weave.controllers.cni import spool
 from weave.controllers.containers.records import attachment_copies, read_assigned_addresses, read_attachments
-from weave.controllers.networks.dns_process_client import end_dns_process
+from weave.controllers.dns.dns_process_client import end_dns_process
 from weave.controllers.peer_state import LocalPeerState, load_local_peer_state, record_stop
 from weave.controllers.router_core import RouterCore
 from weave.controllers.runtime_table import wipe_runtime_tables
@@ -34,12 +34,6 @@ from weave.features.flows.collector import flow_snapshot_path
 from weave.features.guest_bridges.controller import KEPT_CHAIN_NOTICE, keep_needed_rules
 from weave.features.policy.policy_set.feature import remove_started_npc
 from weave.features.revocation.feature import build_gate
-from weave.features.traffic.egress.source_routing import sync_source_routing_rules
-from weave.features.traffic.external_ips.reply_routes import remove_reply_routes
-from weave.features.traffic.services.cleanup import remove_container_tables
-from weave.features.traffic.via.namespaces import delete_namespaces
-from weave.features.traffic.vip.lan import remove_leftover_vips
-from weave.features.traffic.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.model.names import PeerName
@@ -60,6 +54,12 @@ from weave.router.state_migration import migrate_state
 from weave.router.takeover import take_over_from_weave_net
 from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
+from weave.traffic.egress.source_routing import sync_source_routing_rules
+from weave.traffic.external_ips.reply_routes import remove_reply_routes
+from weave.traffic.services.cleanup import remove_container_tables
+from weave.traffic.via.namespaces import delete_namespaces
+from weave.traffic.vip.lan import remove_leftover_vips
+from weave.traffic.vip.reverse_path import remove_rp_filter_rules
 
 if TYPE_CHECKING:
     from weave.net.crypt.candidates import KernelCapabilities

@@ -16,8 +16,8 @@ from weave.net.weave_net.detection import read_leftovers
 async def take_over_from_weave_net(settings: Settings, store: Store) -> None:
     """Remove what Weave Net has left on this host; raise `LocalError` if Weave Net still runs."""
     if leftovers := await read_leftovers():
-        from weave.features.runtimes.docker.weave_net.record import read_record, write_record
         from weave.net.weave_net.removal import remove_leftovers
+        from weave.runtimes.docker.weave_net.record import read_record, write_record
 
         record = await read_record(store)  # an interrupted takeover has deleted some devices already
         names = record.deleted_devices.union(device.name for device in leftovers.devices)

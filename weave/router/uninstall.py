@@ -10,7 +10,6 @@ import trio
 
 from weave.config.settings import PLACEHOLDER_PEER
 from weave.errors import WeaveError
-from weave.features.traffic.vip.lan import end_vip_lease
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.model import DatapathConfig
 from weave.net.repairs import DriftRepairLog
@@ -18,6 +17,7 @@ from weave.netlink.connection import Netlink
 from weave.nft.hooks import HOST_PORTS, VIP_DNAT
 from weave.nft.runner import remove
 from weave.router.host_lock import host_lock
+from weave.traffic.vip.lan import end_vip_lease
 
 
 async def uninstall() -> None:

@@ -7,8 +7,8 @@ Allowed: `RemoteError`; memory stays within bounds.
 from ipaddress import IPv4Address, ip_address, ip_network
 
 from weave.errors import RemoteError
-from weave.features.traffic.bgp.messages import MAX_BYTES, MessageType, OpenMessage, encode_message, encode_open
-from weave.features.traffic.bgp.session import Session, SessionConfig
+from weave.traffic.bgp.messages import MAX_BYTES, MessageType, OpenMessage, encode_message, encode_open
+from weave.traffic.bgp.session import Session, SessionConfig
 
 CONTROL_BYTES = 2
 ROUTER = OpenMessage(64512, 90, IPv4Address("192.0.2.9"), frozenset({4, 6}), has_route_refresh=True, restart_time_s=120)

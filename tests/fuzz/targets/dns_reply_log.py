@@ -5,10 +5,10 @@ Input: the payload of a UDP packet. Allowed: IPs with host names that reach the 
 
 import socket
 
-from tests.unit.controllers.networks.reply_log import dns_reply, logged
-from weave.controllers.networks.dns_intercept import COPIED_BYTES
-from weave.controllers.networks.dns_messages import MessageReader, Status, encode_message
-from weave.controllers.networks.dns_reply_log import ReplyLog, take_unsent_names
+from tests.unit.controllers.dns.reply_log import dns_reply, logged
+from weave.controllers.dns.dns_intercept import COPIED_BYTES
+from weave.controllers.dns.dns_messages import MessageReader, Status, encode_message
+from weave.controllers.dns.dns_reply_log import ReplyLog, take_unsent_names
 from weave.dns.answer import ContainerView
 from weave.npc.policy.domains import parse_domain
 

@@ -4,9 +4,9 @@ from contextlib import suppress
 
 from weave.api.egress import parse_egress_rule
 from weave.controllers.lww import VersionedValue
-from weave.features.traffic.egress.gossip import decode_rule, encode_rule, parse_via_rules
-from weave.features.traffic.vip.gossip import decode_vip
 from weave.model.addresses import parse_address
+from weave.traffic.egress.gossip import decode_rule, encode_rule, parse_via_rules
+from weave.traffic.vip.gossip import decode_vip
 from weave.wire import WireError, pack
 
 EGRESS_IP = parse_address("192.168.1.60")

@@ -8,8 +8,8 @@ from weave.dns.cluster.zone import ClusterZone
 from weave.features.clusters.exports import state
 from weave.features.clusters.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, ExportedBackend, ExportedPort
 from weave.features.clusters.gossip import decode_cluster
-from weave.features.traffic.balancing.hosts import UsableBackendHosts
 from weave.model.names import PeerName
+from weave.traffic.balancing.hosts import UsableBackendHosts
 from weave.wire import WireError
 
 PEER, KEY, ADDRESS = PeerName("e1"), "shop/web", ip_address("10.40.0.1")

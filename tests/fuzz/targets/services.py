@@ -4,7 +4,8 @@ from contextlib import suppress
 
 from weave.api.services import parse_service_label
 from weave.controllers.lww import VersionedValue
-from weave.features.traffic.services.gossip import (
+from weave.model.addresses import parse_address, parse_ip_interface
+from weave.traffic.services.gossip import (
     DRAINS,
     Backend,
     BackendState,
@@ -14,8 +15,7 @@ from weave.features.traffic.services.gossip import (
     encode_backends,
     encode_definition,
 )
-from weave.features.traffic.services.publish.gossip import STATUSES
-from weave.model.addresses import parse_address, parse_ip_interface
+from weave.traffic.services.publish.gossip import STATUSES
 from weave.wire import WireError, pack
 
 

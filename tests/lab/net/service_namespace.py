@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from functools import partial
 
 from tests.lab.net.hosts import Place
-from weave.features.traffic.balancing.host_table import read_frontends
-from weave.features.traffic.balancing.ruleset import Assignments
 from weave.net.host.namespace import run_in_netns
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
+from weave.traffic.balancing.host_table import read_frontends
+from weave.traffic.balancing.ruleset import Assignments
 
 
 class Namespace(Place):

@@ -12,15 +12,15 @@ import trio
 from tests.lab.net.hosts import LAB
 from tests.lab.net.service_namespace import Namespace
 from tests.lab.releases import release
-from weave.features.traffic.balancing.frontend_table import FrontendTable
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.ruleset import AFFINITY, MAX_AFFINITY_ENTRIES, build_table
-from weave.features.traffic.balancing.slots import HashSlotAssignment, assign_hash_slots
-from weave.features.traffic.services.tables import load_services_table
 from weave.model.addresses import IPAddress, parse_address
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft.hooks import SERVICES, VIP_DNAT, TableName
 from weave.nft.table import element_command, parse_elements, table_replacement_script
+from weave.traffic.balancing.frontend_table import FrontendTable
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.balancing.ruleset import AFFINITY, MAX_AFFINITY_ENTRIES, build_table
+from weave.traffic.balancing.slots import HashSlotAssignment, assign_hash_slots
+from weave.traffic.services.tables import load_services_table
 
 pytestmark = LAB
 CLIENTS = 40

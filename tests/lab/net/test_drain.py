@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from tests.lab.addresses import wait_for_ipv6_addresses
-from weave.features.runtimes.docker.replacement.sockets import ACTIVE_S, ContainerSockets
-from weave.features.runtimes.docker.replacement.state import Connection, Traffic
 from weave.net.host.namespace import run_in_netns
+from weave.runtimes.docker.replacement.sockets import ACTIVE_S, ContainerSockets
+from weave.runtimes.docker.replacement.state import Connection, Traffic
 
 from .hosts import DEADLINE_S, LAB, Place, Underlay, underlay
 

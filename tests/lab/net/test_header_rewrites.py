@@ -9,9 +9,6 @@ import trio
 from tests.lab.net.hosts import LAB
 from tests.lab.net.service_namespace import Namespace
 from tests.unit.nft.rendered import FIRST, POLICY, TEXTS, V4
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.slots import assign_hash_slots
-from weave.features.traffic.services.tables import load_services_table
 from weave.net.firewall.ruleset import nat_table
 from weave.net.host.namespace import namespace
 from weave.nft import hooks
@@ -19,6 +16,9 @@ from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.runner import passes_dry_run
 from weave.nft.table import table_replacement_script
 from weave.npc.ruleset.nft_text import render_ruleset
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.balancing.slots import assign_hash_slots
+from weave.traffic.services.tables import load_services_table
 
 pytestmark = LAB
 LOAD_BALANCERS = (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT, hooks.HOST_PORTS)

@@ -11,12 +11,12 @@ from weave.api.control import ContainerAttachment
 from weave.api.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import LocalError
-from weave.features.traffic.egress.reroute import ContainerRerouter
-from weave.features.traffic.egress.ruleset import EgressTableContents
-from weave.features.traffic.services.replies.controller import ReplyRouteController
 from weave.model.addresses import IPInterface, ip_network, parse_ip_interface
 from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
 from weave.netlink.constants import RT_TABLE_MAIN
+from weave.traffic.egress.reroute import ContainerRerouter
+from weave.traffic.egress.ruleset import EgressTableContents
+from weave.traffic.services.replies.controller import ReplyRouteController
 
 from .hosts import LAB, Place, underlay
 

@@ -15,13 +15,13 @@ from tests.lab.addresses import wait_for_ipv6_addresses
 from weave.api.control import ContainerAttachment
 from weave.api.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
-from weave.features.runtimes.docker.primary_ip.controller import build_namespace_state
-from weave.features.runtimes.docker.primary_ip.state import plan_nat
-from weave.features.traffic.services.replies.controller import ReplyRouteController
 from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
 from weave.net.host.namespace import run_in_netns
 from weave.nft.hooks import PRIMARY_IP
+from weave.runtimes.docker.primary_ip.controller import build_namespace_state
+from weave.runtimes.docker.primary_ip.state import plan_nat
+from weave.traffic.services.replies.controller import ReplyRouteController
 
 from .hosts import DEADLINE_S, LAB, Place, Underlay, underlay
 

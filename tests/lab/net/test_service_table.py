@@ -15,16 +15,16 @@ import trio
 
 from tests.lab.net.hosts import LAB
 from tests.lab.net.service_namespace import Namespace
-from weave.features.traffic.balancing.frontend_table import FrontendTable
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.slots import HashSlotAssignment, assign_hash_slots
-from weave.features.traffic.services.namespaces import ServiceClient
-from weave.features.traffic.services.tables import ContainerServiceTables, load_services_table
 from weave.model.addresses import parse_address, parse_network
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
+from weave.traffic.balancing.frontend_table import FrontendTable
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.balancing.slots import HashSlotAssignment, assign_hash_slots
+from weave.traffic.services.namespaces import ServiceClient
+from weave.traffic.services.tables import ContainerServiceTables, load_services_table
 
 pytestmark = LAB
 V4, V6 = parse_address("10.32.0.9"), parse_address("fd00::9")

@@ -9,17 +9,13 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.lab.world import LAB
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
-from weave.features.traffic.external_ips.ruleset import (
-    ReturnPathConfig,
-    missing_backend_set_elements,
-    return_path_tables,
-)
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft import runner as nft
 from weave.nft.kernel import Nftables
 from weave.nft.table import Table, element_diff_script, element_replacement_script, table_replacement_script
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
+from weave.traffic.external_ips.ruleset import ReturnPathConfig, missing_backend_set_elements, return_path_tables
 
 pytestmark = LAB
 MAC = "02:00:00:00:00:01"

@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from tests.lab.world import LAB
-from weave.features.runtimes.docker.driver import interface_names
 from weave.lab import kernel
 from weave.lab.lab import temporary_lab
 from weave.lab.names import namespace as lab_namespace
 from weave.net.host.namespace import namespace, run_in_netns
+from weave.runtimes.docker.driver import interface_names
 
 pytestmark = [*LAB, pytest.mark.exhaustive]
 

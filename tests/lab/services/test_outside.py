@@ -13,10 +13,10 @@ import pytest
 from tests.lab.outside import ASK, CLIENT, HOSTS, MAC, SEND, SERVE, Outside, machine_outside
 from tests.lab.world import LAB, TRUSTED, Box, world
 from tests.scripts import read_script
-from weave.features.traffic.vip.lan import LEASE_ADDRESS
-from weave.features.traffic.vip.limits import LEASE_S
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
+from weave.traffic.vip.lan import LEASE_ADDRESS
+from weave.traffic.vip.limits import LEASE_S
 
 pytestmark = LAB
 ADDRESSES = {4: "198.51.100.201", 6: "fd00:51::201"}

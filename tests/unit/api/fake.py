@@ -50,10 +50,10 @@ from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe, NetworkObservations, SiteObservations
 from weave.diagnosis.recording import observations_to_json
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.runtimes.docker.replacement.state import Replacement
 from weave.mesh.invitations import InvitationStore
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.router.routes import all_operations
+from weave.runtimes.docker.replacement.state import Replacement
 
 ME = "7a:9f:eb:b6:0c:6e"
 YOU = "7e:01:02:03:04:05"

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from weave.cli import progress
 from weave.lab.probes import wait_for
+from weave.system import progress
 
 
 class Screen(io.StringIO):

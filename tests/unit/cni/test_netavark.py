@@ -14,8 +14,8 @@ from weave.cni.errors import CniError
 from weave.cni.reading import JsonFields
 from weave.cni.request import decode_request
 from weave.controllers.cni.spool import DIRECTORY, spool_file_name
-from weave.features.runtimes.published_ports.ruleset import published_ports_table
 from weave.install.layout import PLUGIN_SCRIPT
+from weave.runtimes.published_ports.ruleset import published_ports_table
 
 RANGE = ip_network("10.32.0.0/12")
 MESH = {"name": "mesh", "id": "ab", "driver": "weave", "ipam_options": {"driver": "host-local"}}

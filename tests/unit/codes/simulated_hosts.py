@@ -48,12 +48,12 @@ from weave.diagnosis.results import HopPacketCounts
 from weave.diagnosis.service import Dependencies, DiagnosisService
 from weave.diagnosis.trace.messages import encode_findings, encode_host_settings
 from weave.features.flows.probes import ProbeLog
-from weave.features.traffic.services import findings as services
 from weave.model.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.model.networks import NetworkMap
 from weave.net.host.bridges import HostBridges
 from weave.net.model import ContainerLinkState, NextHop
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
+from weave.traffic.services import findings as services
 from weave.wire import pack, unpack
 
 RANGE, LAN = ip_network("10.32.0.0/12"), ip_network("10.0.0.0/24")

@@ -24,17 +24,17 @@ from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.features.clusters import test_findings as clusters
 from tests.unit.features.policy.policy_set.replicas import make_replica, receive
 from tests.unit.features.policy.policy_set.supervised_host import Host as PolicyHost
-from tests.unit.features.runtimes.docker.cached import cache_of
-from tests.unit.features.runtimes.docker.labelled_container import FakeContainers, labelled
-from tests.unit.features.runtimes.secondary import test_pods
-from tests.unit.features.traffic.external_ips import test_dnat
-from tests.unit.features.traffic.services.host import Host as ServiceHost
-from tests.unit.features.traffic.services.test_controller import SHOP
-from tests.unit.features.traffic.sites import test_controller as sites
-from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
-from tests.unit.features.traffic.sites.test_table import LOGIN, SITE
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.fake_kernel import FakeKernel
+from tests.unit.runtimes.docker.cached import cache_of
+from tests.unit.runtimes.docker.labelled_container import FakeContainers, labelled
+from tests.unit.runtimes.secondary import test_pods
+from tests.unit.traffic.external_ips import test_dnat
+from tests.unit.traffic.services.host import Host as ServiceHost
+from tests.unit.traffic.services.test_controller import SHOP
+from tests.unit.traffic.sites import test_controller as sites
+from tests.unit.traffic.sites.builders import SETTINGS, member, table_of
+from tests.unit.traffic.sites.test_table import LOGIN, SITE
 from weave.api.control import ContainerAttachment
 from weave.api.egress import parse_egress_rule
 from weave.api.errors import RouterNotReady
@@ -66,20 +66,6 @@ from weave.features.policy.policy_set.controller import PolicySetController
 from weave.features.policy.policy_set.hosts import PolicyHostsClient
 from weave.features.policy.policy_set.state import Author, PolicySet, apply_change
 from weave.features.policy.policy_set.storage import ReplicaStorage
-from weave.features.runtimes.docker.controller import DockerIntegration
-from weave.features.runtimes.docker.hairpin import HairpinRule
-from weave.features.runtimes.docker.service_labels import ServiceLabelController
-from weave.features.runtimes.published_ports import controller as podman_ports
-from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
-from weave.features.traffic.balancing.pools import Frontend, Pool
-from weave.features.traffic.egress.clients import EgressClientTracker
-from weave.features.traffic.egress.controller import EgressController
-from weave.features.traffic.egress.gossip import RULES
-from weave.features.traffic.egress.rule_store import EgressRuleStore
-from weave.features.traffic.external_ips.dnat import OVERFLOW
-from weave.features.traffic.sites import provider
-from weave.features.traffic.sites.controller import FIRST_POLL_S
-from weave.features.traffic.sites.report import list_sites
 from weave.hooks import AsyncHook, Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.views import PeerView
@@ -90,6 +76,20 @@ from weave.net.model import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
 from weave.nft import conntrack, managed
 from weave.router.components import _core_components
+from weave.runtimes.docker.controller import DockerIntegration
+from weave.runtimes.docker.hairpin import HairpinRule
+from weave.runtimes.docker.service_labels import ServiceLabelController
+from weave.runtimes.published_ports import controller as podman_ports
+from weave.runtimes.secondary.pods import PodNetworkSelectionStore
+from weave.traffic.balancing.pools import Frontend, Pool
+from weave.traffic.egress.clients import EgressClientTracker
+from weave.traffic.egress.controller import EgressController
+from weave.traffic.egress.gossip import RULES
+from weave.traffic.egress.rule_store import EgressRuleStore
+from weave.traffic.external_ips.dnat import OVERFLOW
+from weave.traffic.sites import provider
+from weave.traffic.sites.controller import FIRST_POLL_S
+from weave.traffic.sites.report import list_sites
 from weave.wire import pack
 
 RANGE = ip_network("10.32.0.0/12")

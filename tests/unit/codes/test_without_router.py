@@ -11,7 +11,7 @@ import pytest
 from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import run_check
 from tests.unit.diagnosis.host_facts import FINE
-from tests.unit.features.traffic.sites.builders import SETTINGS, member, table_of
+from tests.unit.traffic.sites.builders import SETTINGS, member, table_of
 from weave.api.check import finding_to_json
 from weave.api.client import NotRunning, Unreachable
 from weave.api.findings import Severity
@@ -24,7 +24,7 @@ from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import SiteObservations
 from weave.diagnosis.status import Bridge
 from weave.errors import EnvironmentFailure
-from weave.features.traffic.sites.report import list_sites
+from weave.traffic.sites.report import list_sites
 
 STOPPED, CRASHED = "weave.router: stopped", "weave router: port 6783 is in use"
 

@@ -14,7 +14,7 @@ from weave.errors import LocalError
 from weave.features.policy.policy_set.hold.storage import LagStorage
 from weave.features.policy.policy_set.storage import ReplicaStorage
 from weave.features.revocation.controller import RECORD_KEY, RECORDS
-from weave.features.runtimes.docker.connectivity.records import ConnectivityRecords
+from weave.runtimes.docker.connectivity.records import ConnectivityRecords
 from weave.schema import PORT
 
 PORTS = StoredTable("ports", TEXT_KEY, PORT.pack, PORT.unpack, InvalidRow.SKIP)

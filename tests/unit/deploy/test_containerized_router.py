@@ -11,11 +11,11 @@ import pytest
 import yaml
 
 from tests.programs import PROJECT
-from weave.features.runtimes.docker.controller import PLUGINS
-from weave.features.runtimes.docker.driver.aliases import NAMES
-from weave.features.runtimes.docker.late_start import DRIVER_FAILED
-from weave.features.runtimes.podman.controller import NETWORK_FILES
 from weave.net.host.inspection import NAMESPACE_DIRECTORIES
+from weave.runtimes.docker.controller import PLUGINS
+from weave.runtimes.docker.driver.aliases import NAMES
+from weave.runtimes.docker.late_start import DRIVER_FAILED
+from weave.runtimes.podman.controller import NETWORK_FILES
 
 EXAMPLES = PROJECT / "examples" / "containers"
 COMPOSE_FILES = {"docker": "compose.yaml", "podman": "compose.podman.yaml"}

@@ -18,9 +18,9 @@ from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import TraceContext
 from weave.diagnosis.trace.steps import trace_steps
-from weave.features.runtimes.docker.container import parse_container
-from weave.features.runtimes.docker.inventory import to_runtime_container
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.runtimes.docker.container import parse_container
+from weave.runtimes.docker.inventory import to_runtime_container
 
 HOST = HostNetnsFacts(docker_rules(), route_to_external_ip=RouteLookup("eth0"))
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.features.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
+from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.api.severity import is_broken, severity_of
 from weave.diagnosis.findings.policy_coverage import (
     closed_port_finding,
@@ -13,11 +13,11 @@ from weave.diagnosis.findings.policy_coverage import (
     select_ungoverned_links,
     ungoverned_link_findings,
 )
-from weave.features.runtimes.docker.container import parse_container
-from weave.features.runtimes.docker.inventory import to_runtime_container
-from weave.features.runtimes.podman.inventory import list_podman_containers
 from weave.model.runtime_containers import PublishedPort, RuntimeContainer
 from weave.netlink.replies import NetworkDevice
+from weave.runtimes.docker.container import parse_container
+from weave.runtimes.docker.inventory import to_runtime_container
+from weave.runtimes.podman.inventory import list_podman_containers
 
 VETH = NetworkDevice(2, "eth1", "veth", True, False, 1500, "", 0, 7, 0, "", None, {}, b"")
 

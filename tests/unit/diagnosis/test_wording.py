@@ -33,13 +33,13 @@ from weave.diagnosis.trace import messages
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import TraceContext, parse_flow
 from weave.diagnosis.trace.steps import trace_steps
-from weave.features.traffic.vip import reasons
-from weave.features.traffic.vip.election import VipClaim, decide_election_action, rank_candidates
-from weave.features.traffic.vip.gossip import decode_claim, encode_claim
-from weave.features.traffic.vip.report import explain_ownerless_vip, find_vips_without_eligible_host, vip_report
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.model.addresses import ip_address
 from weave.model.names import PeerName
+from weave.traffic.vip import reasons
+from weave.traffic.vip.election import VipClaim, decide_election_action, rank_candidates
+from weave.traffic.vip.gossip import decode_claim, encode_claim
+from weave.traffic.vip.report import explain_ownerless_vip, find_vips_without_eligible_host, vip_report
 
 
 def nonsense(finding_type: FindingType, fields: Mapping[str, object]) -> list[str]:

@@ -71,7 +71,9 @@ def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
         *CLUSTER_CAPABILITIES,
         *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}))),
     }
-    for path in modules("weave/router", "weave/controllers", "weave/features", "weave/diagnosis"):
+    for path in modules(
+        "weave/router", "weave/controllers", "weave/traffic", "weave/runtimes", "weave/features", "weave/diagnosis"
+    ):
         advertised.update(capabilities_in(path))
     table = (ROOT / "docs/dev/wire-formats.md").read_text().partition("| capability |")[2].partition("\n\n")[0]
     first_column = " ".join(row.split("|")[1] for row in table.splitlines())

@@ -8,7 +8,7 @@ import pytest
 ROOT = Path(__file__).parents[3]
 SOURCE = "".join(
     path.read_text()
-    for package in ("kube", "controllers/cni", "cni", "features/runtimes/secondary")
+    for package in ("kube", "controllers/cni", "cni", "runtimes/secondary")
     for path in sorted((ROOT / "weave" / package).rglob("*.py"))
 )
 MESSAGES = re.sub(r'"\n\s*f?"', "", SOURCE)

@@ -10,19 +10,6 @@ from weave.controllers.networks.restrictions import BoundPorts, Restrictions
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.policy.policy_set.hold.ruleset import hold_table
 from weave.features.policy.policy_set.hold.state import HeldAddress
-from weave.features.runtimes.docker.primary_ip.ruleset import primary_ip_table
-from weave.features.runtimes.docker.primary_ip.state import ContainerNat
-from weave.features.runtimes.published_ports.ruleset import published_ports_table
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.ruleset import build_table
-from weave.features.traffic.balancing.slots import assign_hash_slots
-from weave.features.traffic.egress.ruleset import EgressBridge, EgressTableContents, egress_tables, reroute_table
-from weave.features.traffic.egress.state import SourceRoute
-from weave.features.traffic.external_ips.relay import IngressRelayConfig, ingress_relay_tables
-from weave.features.traffic.external_ips.ruleset import ReturnPathConfig, return_path_tables
-from weave.features.traffic.external_ips.uplinks import Uplink, uplink_fwmark_table
-from weave.features.traffic.services.replies.ruleset import PublishedAddress, reply_source_table
-from weave.features.traffic.vip.eligibility import Nic
 from weave.model.foreign_interfaces import ForeignInterface
 from weave.model.runtime_containers import PublishedPort
 from weave.net.bridge.dns_address import dns_forwarding_table
@@ -53,6 +40,19 @@ from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import ForeignRedirect, ProxyRedirects
 from weave.npc.ruleset.nft_text import render_ruleset
 from weave.npc.ruleset.steering import proxy_redirect_commands
+from weave.runtimes.docker.primary_ip.ruleset import primary_ip_table
+from weave.runtimes.docker.primary_ip.state import ContainerNat
+from weave.runtimes.published_ports.ruleset import published_ports_table
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.balancing.ruleset import build_table
+from weave.traffic.balancing.slots import assign_hash_slots
+from weave.traffic.egress.ruleset import EgressBridge, EgressTableContents, egress_tables, reroute_table
+from weave.traffic.egress.state import SourceRoute
+from weave.traffic.external_ips.relay import IngressRelayConfig, ingress_relay_tables
+from weave.traffic.external_ips.ruleset import ReturnPathConfig, return_path_tables
+from weave.traffic.external_ips.uplinks import Uplink, uplink_fwmark_table
+from weave.traffic.services.replies.ruleset import PublishedAddress, reply_source_table
+from weave.traffic.vip.eligibility import Nic
 
 V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 FIRST, SECOND, SIX = (ip_address(text) for text in ("10.32.0.1", "10.32.0.2", "fd00:32::1"))

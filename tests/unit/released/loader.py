@@ -34,17 +34,6 @@ from weave.features.notify import gossip as notify
 from weave.features.policy.policy_set import storage as policy_storage
 from weave.features.policy.policy_set.hold import storage as lag_storage
 from weave.features.revocation import controller as revocation
-from weave.features.runtimes.docker.connectivity import records as docker
-from weave.features.runtimes.docker.driver import policy_labels
-from weave.features.runtimes.docker.images import ORIGINS
-from weave.features.runtimes.docker.weave_net.record import TAKEOVERS
-from weave.features.runtimes.published_ports.controller import MAPPINGS
-from weave.features.runtimes.secondary import records as secondary
-from weave.features.traffic.egress.gossip import RULES
-from weave.features.traffic.load_balancers import controller as load_balancers
-from weave.features.traffic.services.gossip import DEFINITIONS, DRAINS
-from weave.features.traffic.sites.gossip import SETTINGS
-from weave.features.traffic.vip import drain
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.modes import ObserverMode
 from weave.ipam.core import IpamCore
@@ -57,6 +46,17 @@ from weave.mesh.gossip import rows as gossip_rows
 from weave.mesh.inter_cluster import TABLE_PREFIX
 from weave.mesh.members import removal
 from weave.router.state_migration import migrate_state
+from weave.runtimes.docker.connectivity import records as docker
+from weave.runtimes.docker.driver import policy_labels
+from weave.runtimes.docker.images import ORIGINS
+from weave.runtimes.docker.weave_net.record import TAKEOVERS
+from weave.runtimes.published_ports.controller import MAPPINGS
+from weave.runtimes.secondary import records as secondary
+from weave.traffic.egress.gossip import RULES
+from weave.traffic.load_balancers import controller as load_balancers
+from weave.traffic.services.gossip import DEFINITIONS, DRAINS
+from weave.traffic.sites.gossip import SETTINGS
+from weave.traffic.vip import drain
 
 DECLARED_TABLES = (
     ATTACHMENTS,

@@ -11,8 +11,8 @@ from weave.controllers.containers.exposure import EXPOSED
 from weave.controllers.containers.records import ATTACHMENTS
 from weave.controllers.networks import previous_addresses
 from weave.errors import LocalError
-from weave.features.runtimes.docker.reattach import SPECS
 from weave.router.state_migration import migrate_state
+from weave.runtimes.docker.reattach import SPECS
 from weave.wire import pack
 
 ADDRESS = ip_interface("fd00::50/64")

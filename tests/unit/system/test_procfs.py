@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from weave.diagnosis.gather.process import find_process
-from weave.features.runtimes.podman.processes import list_podman_processes
-from weave.features.traffic.services.publish.listeners import describe_socket_users
-from weave.features.traffic.via.namespaces import find_namespace
+from weave.runtimes.podman.processes import list_podman_processes
 from weave.system.procfs import list_pids, read_process_file
+from weave.traffic.services.publish.listeners import describe_socket_users
+from weave.traffic.via.namespaces import find_namespace
 
 
 def test_pids_are_sorted_by_number(tmp_path: Path) -> None:

@@ -24,13 +24,13 @@ from weave.cli.diagnosis.check_page import render_page
 from weave.cli.diagnosis.liveness import check_host_while_router_down, diagnose_router
 from weave.cli.diagnosis.site_check import observe_site
 from weave.cli.diagnosis.trace import request_path_diagnosis
-from weave.cli.progress import show_progress
 from weave.cli.watch import watch_page
 from weave.diagnosis.gather.bundle import collect_bundle_files
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.recording import parse_observations
 from weave.errors import LocalError
 from weave.model.durations import parse_duration
+from weave.system.progress import show_progress
 
 DEADLINE_S = 30.0
 WAIT_INTERVAL_S = 1.0

@@ -10,7 +10,8 @@ from weave.api import codes
 from weave.api.check import CheckReport, parse_finding, pluralise
 from weave.api.findings import Finding, Qualifier
 from weave.api.sites import NO_PROXY, BackendState, SiteBackendReport, SitesReport, normalise_host_name
-from weave.cli.common import router_client, suggest_similar_name
+from weave.api.text.formatting import suggest_similar_name
+from weave.cli.common import router_client
 from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.sites import fetch_sites
 from weave.diagnosis.findings.sites import FAILING_STATES, backend_findings, list_site_paths

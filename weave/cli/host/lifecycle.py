@@ -21,7 +21,7 @@ from weave.cli.removed_commands import removed_option_message
 from weave.config.open_ports import manual_firewall_rules
 from weave.config.options import argparse_actions_by_option, build_parser
 from weave.config.settings import Settings, parse_settings, strip_password_argument
-from weave.controllers.networks.dns_process_client import end_orphaned_dns_process
+from weave.controllers.dns.dns_process_client import end_orphaned_dns_process
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import LocalError, WeaveError
 from weave.install.founding import preview_settings, with_default_password

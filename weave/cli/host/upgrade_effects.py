@@ -15,9 +15,9 @@ import click
 from weave.api import codes
 from weave.api.ignored_labels import find_misspelt_policy_labels
 from weave.api.sites import SITE_LABEL, ProxyType, SitesReport, is_traefik_enabled
-from weave.features.traffic.sites.traefik.access_control import find_login_typo
 from weave.model.addresses import ip_network
 from weave.model.policy_labels import ALLOW_LABEL
+from weave.traffic.sites.traefik.access_control import find_login_typo
 
 READ_TIMEOUT_S = 120.0
 _DOCKER_POOLS = (ip_network("172.16.0.0/12"), ip_network("192.168.0.0/16"))

@@ -11,9 +11,9 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.controllers.dns.dns_views import DnsInterceptor
 from weave.controllers.networks.allocation_timeouts import AllocationTimeouts
 from weave.controllers.networks.compose import duplicate_volume_findings
-from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry

@@ -15,8 +15,8 @@ from weave.api.http1 import InvalidResponseError, NoResponseError, encode_reques
 from weave.api.http_client import fetch_head
 from weave.diagnosis.findings.site_responses import HttpResponse, Page, covers_host_name
 from weave.diagnosis.gather.probes import set_probe_ttl
-from weave.features.traffic.services.backends.health_checks import describe_error, tls_context
 from weave.model.addresses import IPAddress
+from weave.traffic.services.backends.health_checks import describe_error, tls_context
 
 CONNECT_TIMEOUT_S = 1.5
 RESPONSE_TIMEOUT_S = 15.5

@@ -18,9 +18,9 @@ from weave.controllers.containers import endpoints, names
 from weave.controllers.router_core import GENERATION_BITS, RouterCore
 from weave.features.clusters.name_controller import ClusterNameController
 from weave.features.clusters.routes import api_operations
-from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
-from weave.features.traffic.services.controller import ServiceController
 from weave.model.names import PeerName
+from weave.runtimes.secondary.pods import PodNetworkSelectionStore
+from weave.traffic.services.controller import ServiceController
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import ClusterController

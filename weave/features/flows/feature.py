@@ -11,7 +11,7 @@ from weave.features.flows.controller import COUNTS_FLOWS, FlowController
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history_file import FlowHistoryFile, history_path
 from weave.features.flows.probe_store import StoredProbeLog
-from weave.features.traffic.services.controller import ServiceController
+from weave.traffic.services.controller import ServiceController
 
 
 def build(core: RouterCore, services: ServiceController, cache: FlowCacheController) -> Feature[FlowController]:

@@ -13,13 +13,13 @@ from weave.api.severity import WARNING
 from weave.controllers.containers.runtime_labels import build_ignored_label_component, labels_for_policy_selectors
 from weave.controllers.networks.compose import REPLICAS_LABEL
 from weave.diagnosis.findings.policy_coverage import ineffective_label_findings
-from weave.features.runtimes.docker.extra_networks import LABEL as NETWORKS_LABEL
-from weave.features.runtimes.secondary.pods import PodNetworkSelectionStore
 from weave.kube.names.pod_names import ANNOTATION
 from weave.kube.networks.plans import add_pod_and_namespace_labels
 from weave.kube.networks.weave_interface import ADDRESSES, BANDWIDTH, SUBNET
 from weave.model.labels import Labels
 from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer
+from weave.runtimes.docker.extra_networks import LABEL as NETWORKS_LABEL
+from weave.runtimes.secondary.pods import PodNetworkSelectionStore
 
 
 async def findings_of_container(labels: Labels) -> list[Finding]:

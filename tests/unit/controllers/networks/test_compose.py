@@ -15,10 +15,10 @@ from weave.controllers.networks.compose import (
     duplicate_volume_findings,
     find_unrelated_services,
 )
-from weave.features.runtimes.docker.container import parse_container
 from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
+from weave.runtimes.docker.container import parse_container
 
 DB = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"}
 VOLUME = {"Type": "volume", "Destination": "/data", "RW": True}

@@ -12,11 +12,11 @@ from weave.controllers.containers.endpoints import decode_endpoint, encode_endpo
 from weave.errors import DiskFull
 from weave.features.clusters import pod_labels
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
-from weave.features.runtimes.secondary.pods import TABLE, PodNetworkSelectionStore
 from weave.mesh.limits import MAX_VALUE_BYTES
 from weave.model.labels import MAX_LABELS, POD_NAME, POD_NAMESPACE, POD_UID, UNKNOWN_LABELS, PodLabels, read_pod_labels
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
+from weave.runtimes.secondary.pods import TABLE, PodNetworkSelectionStore
 
 DB = {"pod": {"app": "db"}, "namespace": {"team": "a"}}
 JOB = {"pod": {"app": "job"}, "namespace": {"team": "a"}}

@@ -14,8 +14,8 @@ from weave.diagnosis.observations import ConnectionObservations, DependencyObser
 from weave.features.notify.gossip import Absence, Incident
 from weave.features.notify.messages import describe_fault
 from weave.features.notify.survey import FaultKey, Outcome, Survey, build_survey, select_watched_hosts
-from weave.features.traffic.services.findings import service_findings
 from weave.model.names import PeerName
+from weave.traffic.services.findings import service_findings
 
 P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
 NICKNAMES = {P1: "vps", P2: "home2", P3: "office1"}

@@ -7,9 +7,9 @@ from tests.unit.kube.loadbalancers.services import service
 from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import Reply, until
 from weave.cni.reading import JsonFields
-from weave.features.traffic.load_balancers.spec import parse_service, vip_requests
 from weave.kube import limits
 from weave.kube.node.nodes import EXCLUDE_LABEL, network_unavailable_patch
+from weave.traffic.load_balancers.spec import parse_service, vip_requests
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
 

@@ -6,7 +6,6 @@ from tests.unit.kube.loadbalancers.endpoint_slices import a_slice, endpoint
 from tests.unit.kube.loadbalancers.services import service
 from weave.api.severity import WARNING
 from weave.cni.reading import decode_cni_config
-from weave.features.traffic.load_balancers.spec import parse_service, pending_service_findings, vip_requests
 from weave.kube.informer import Informer
 from weave.kube.limits import ROUTER_MESSAGE_BYTES
 from weave.kube.loadbalancers.destinations import (
@@ -19,6 +18,7 @@ from weave.kube.loadbalancers.endpoints import read_slice
 from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.reflector import ObjectDeleted, ObjectUpserted
 from weave.model.address_ranges import parse_ranges
+from weave.traffic.load_balancers.spec import parse_service, pending_service_findings, vip_requests
 
 OFFER = PoolConfig(parse_ranges("192.168.1.50-192.168.1.52"), is_default_class=True)
 PODS = (ip_network("10.32.0.0/12"),)

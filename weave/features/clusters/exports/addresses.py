@@ -19,11 +19,11 @@ from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import IMPORT_OWNER_PREFIX
 from weave.features.clusters.exports.gossip import CLUSTERSET_IPS
-from weave.features.traffic.services.definitions.registry import Reserve
 from weave.hooks import Hook
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
+from weave.traffic.services.definitions.registry import Reserve
 
 ALLOCATES = "imports"
 """The feature of a router that can be the leader."""

@@ -30,14 +30,14 @@ from weave.features.clusters.exports.addresses import ALLOCATES, ClusterSetIpAll
 from weave.features.clusters.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes_service
 from weave.features.clusters.exports.publisher import ExportPublisher, LocalServices
 from weave.features.clusters.exports.state import ClusterSet, ImportedService
-from weave.features.traffic.balancing.hosts import UsableBackendHosts
-from weave.features.traffic.balancing.pools import Pools
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.clusters import Cluster
 from weave.model.names import PeerName
 from weave.system.reconciler import Reconciler
+from weave.traffic.balancing.hosts import UsableBackendHosts
+from weave.traffic.balancing.pools import Pools
 
 DEBOUNCE_S = 0.02
 

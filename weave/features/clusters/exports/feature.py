@@ -7,7 +7,7 @@ from weave.controllers.component import Component, Stage
 from weave.controllers.router_core import RouterCore
 from weave.features.clusters.exports import routes
 from weave.features.clusters.feature import JoinedClusters
-from weave.features.traffic.services.controller import ServiceController
+from weave.traffic.services.controller import ServiceController
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import ClusterController

@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.virtual_servers import VirtualServer
-from weave.features.traffic.balancing.pools import BackendAddress, Pools
 from weave.model.addresses import IPAddress
+from weave.traffic.balancing.pools import BackendAddress, Pools
 
 
 def build_virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:

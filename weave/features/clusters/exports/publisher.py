@@ -25,9 +25,9 @@ from weave.features.clusters.exports.gossip import (
     parse_export,
     validate_service_key,
 )
-from weave.features.traffic.services.gossip import Service
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.system.reconciler import Reconciler
+from weave.traffic.services.gossip import Service
 from weave.wire import WireError
 
 TABLE = "router.exports"

@@ -15,12 +15,12 @@ from weave.api.exports import ServiceImportReport
 from weave.dns.cluster.services import ClusterService, NamedPort, ServiceEndpoint
 from weave.dns.limits import MAX_SERVICE_RECORDS
 from weave.features.clusters.exports.gossip import Export, ExportedPort, is_kubernetes_service
-from weave.features.traffic.balancing.hosts import UsableBackendHosts
-from weave.features.traffic.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
-from weave.features.traffic.balancing.slots import SIZES
 from weave.model.addresses import IPAddress, address_to_dns_label
 from weave.model.clusters import Cluster
 from weave.model.names import PeerName
+from weave.traffic.balancing.hosts import UsableBackendHosts
+from weave.traffic.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
+from weave.traffic.balancing.slots import SIZES
 
 MAX_IMPORTED_BACKENDS = SIZES[-1]
 """The limit on the backends of one service in all clusters: the slots of the largest pool."""

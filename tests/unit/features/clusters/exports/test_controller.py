@@ -19,8 +19,8 @@ from weave.controllers import synced
 from weave.features.clusters.exports import addresses, controller
 from weave.features.clusters.exports.cleanup import build_cleanup_component
 from weave.features.clusters.exports.publisher import TABLE
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.traffic.services.gossip import Service
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.services.gossip import Service
 
 pytestmark = pytest.mark.slow
 BACKEND = ip_address("10.40.0.1")

@@ -8,7 +8,7 @@ from weave.api.severity import severity_of
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.vip_check import _virtual_server_paths_to_probe
 from weave.features.clusters.exports.findings import build_virtual_server, explain_missing_backends
-from weave.features.traffic.balancing.pools import BackendAddress, Frontend, Pool
+from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
 
 IP, FIRST, SECOND = map(ip_address, ("10.32.0.3", "10.48.0.1", "10.48.0.2"))
 HTTP = Frontend(IP, "tcp", 80)

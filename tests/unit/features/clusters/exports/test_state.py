@@ -14,7 +14,7 @@ from weave.features.clusters.exports.state import (
     merge_exports,
 )
 from weave.features.clusters.gossip import decode_cluster
-from weave.features.traffic.balancing.hosts import UsableBackendHosts
+from weave.traffic.balancing.hosts import UsableBackendHosts
 from weave.wire import WireError, unpack
 
 WEST, EAST = decode_cluster("west 10.32.0.0/13"), decode_cluster("east 10.40.0.0/13")

@@ -1,0 +1,293 @@
+"""Hosts in memory, on which the real `Deployment` runs without ssh.
+
+A start follows Compose and Docker: it recreates a changed container, passes anonymous volumes on, and creates missing
+volumes. Each start writes a token into its empty mounts, by which the tests recognize a service's data.
+"""
+
+import hashlib
+import io
+import json
+import tarfile
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import count
+from types import SimpleNamespace
+
+from weave.deployer.compose.deployment import Deployment, Target
+from weave.deployer.compose.images.resolver import ImageRequest
+from weave.deployer.compose.moves import Storage, Survey, extend_probes
+from weave.deployer.compose.plan import Intent, select_rollback
+from weave.deployer.compose.project import Model, Project
+from weave.deployer.compose.release import Release, parse_release
+from weave.deployer.compose.state import (
+    FILLED,
+    MISSING,
+    Container,
+    HostState,
+    Image,
+    Record,
+    Registry,
+    format_record,
+    parse_record,
+)
+from weave.errors import EnvironmentFailure
+
+IMAGES = {"store": {"/data"}, "store2": {"/other"}}
+"""The volumes that images declare. The image `crash` exits with 1, `job` with 0, and `absent` cannot be pulled."""
+
+
+class Killed(BaseException):
+    """The operator's process ends without cleaning up."""
+
+
+def service(*mounts: str, image: str = "app", **keys: object) -> Model:
+    """Return a rendered service. A mount is `SOURCE:TARGET[:ro]`."""
+    volumes = []
+    for source, target, *options in (mount.split(":") for mount in mounts):
+        kind = "bind" if source.startswith((".", "/")) else "volume"
+        volumes.append({"type": kind, "source": source, "target": target, "read_only": bool(options)})
+    return {"image": image, "volumes": volumes, **keys}
+
+
+def build_release(services: Mapping[str, Model]) -> Release:
+    mounts = [mount for definition in services.values() for mount in definition["volumes"]]
+    volumes = {mount["source"]: {"name": mount["source"]} for mount in mounts if mount["type"] == "volume"}
+    return parse_release({"services": dict(services), "volumes": volumes}, {})
+
+
+def hash_service(definition: Model) -> str:
+    hashed = {key: value for key, value in definition.items() if key != "pull_policy" and not key.startswith("x-")}
+    return hashlib.sha256(json.dumps(hashed, sort_keys=True).encode()).hexdigest()
+
+
+class MemoryDisk:
+    """Moves the tokens of a host."""
+
+    def __init__(self, host: MemoryHost) -> None:
+        self._host = host
+        self.staged: dict[str, int] = {}
+
+    def survey(self, paths: Mapping[str, str], _ignored_ids: Collection[str], *, is_host: bool) -> Survey:
+        assert is_host
+        contents = {path: FILLED if path in self._host.disk else MISSING for path in paths.values()}
+        return Survey({source: Storage(path, contents[path], 1, "/", 9) for source, path in paths.items()})
+
+    def create_volume(self, _name: str, _labels: Mapping[str, str]) -> None:
+        self._host.world.tick()
+
+    def send(self, path: str) -> Generator[int]:
+        self._host.world.tick()
+        yield self._host.disk[path]
+
+    def receive(self, path: str, archive: Iterable[int]) -> None:
+        (self.staged[path],) = archive
+
+    def checksum(self, original: Storage, staged_for: str = "") -> int:
+        return self.staged[staged_for] if staged_for else self._host.disk[original.path]
+
+    def install(self, _original: Storage, path: str, aside: str) -> None:
+        self._host.world.tick()
+        if path in self._host.disk:
+            assert aside
+            self._host.disk[f"{aside}-{next(self._host.world.serials)}"] = self._host.disk[path]
+        self._host.disk[path] = self.staged.pop(path)
+
+    def discard(self, _paths: Iterable[str]) -> None:
+        self._host.world.tick()
+        self.staged.clear()
+
+
+class MemoryHost:
+    def __init__(self, name: str, world: MemoryWorld) -> None:
+        self.name, self.world = name, world
+        self.ssh = SimpleNamespace(name=name, say=lambda text: world.output.append(f"{name}: {text}"))
+        self.first_check = None
+        self.disk: dict[str, int] = {}
+        self.data = MemoryDisk(self)
+        self.containers: dict[str, Container] = {}
+        self.last_started: list[Container] = []
+        self.releases: dict[int, Release] = {}
+        self.record = "{}"
+        self.images: dict[str, Image] = {}
+
+    def read_state(self, desired: Release, *, runs_check: bool = False) -> HostState:
+        self.first_check = self.check() if runs_check else None
+        peers = [{"Name": name} for name in self.world.hosts]
+        report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": None}
+        state = HostState(report | {"Endpoints": []}, "/srv/shop")
+        record = parse_record(json.loads(self.record), self.name, replace(state, releases=self.releases))
+        sources = [
+            state.resolve(mount.source) for name in desired.services for mount in desired.mounts_of(name).values()
+        ]
+        numbers = (record.current, record.previous, record.pending)
+        return replace(
+            state,
+            record=record,
+            containers=list(self.containers.values()),
+            last_started=self.last_started,
+            releases={number: release for number, release in self.releases.items() if number in numbers},
+            volumes=frozenset(self.disk),
+            images=dict(self.images),
+            contents={state.normalize(source): FILLED if source in self.disk else MISSING for source in sources},
+        )
+
+    def list_containers(self) -> list[Container]:
+        self.world.tick()
+        return list(self.containers.values())
+
+    def validate(self, release: Release) -> dict[str, str]:
+        return {name: hash_service(definition) for name, definition in release.services.items()}
+
+    def lock(self, _owner: str, _state: HostState) -> bool:
+        return True
+
+    def unlock(self) -> None:
+        pass
+
+    def show_logs(self, container: Container) -> None:
+        self.world.events.append(f"{self.name}: logs {container.service}")
+
+    def check(self) -> dict:
+        return {"Findings": []}
+
+    def upload(self, number: int, archive: bytes) -> None:
+        self.world.tick()
+        with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+            self.releases[number] = parse_release(*[json.load(files.extractfile(member)) for member in files][:2])
+
+    def run_step(self, step: str, _script: str, *arguments: str) -> str:
+        """Pull or pin an image, whose ID and digest are its version."""
+        if step.startswith("pin "):
+            self.images[arguments[1]] = self.images[arguments[0]]
+            return ""
+        self.world.tick()
+        repository, _, digest = arguments[0].removesuffix(":latest").partition("@")
+        version = digest or self.world.published.get(repository, repository)
+        if version == "absent":
+            raise EnvironmentFailure("no such image")
+        image = Image(version, frozenset(IMAGES.get(version, ())), version, references=(f"{repository}@{version}",))
+        self.images |= dict.fromkeys((version, arguments[0]), image)
+        return ""
+
+    def write_record(self, record: Record, state: HostState, kept: Collection[str] | None = None) -> None:
+        self.world.tick()
+        self.record, self.last_started = json.dumps(format_record(record, state)), []
+        if kept is not None:
+            self.releases = {number: stored for number, stored in self.releases.items() if f"releases/{number}" in kept}
+
+    def remove(self, services: Collection[str], _drained: Collection[str] = (), **_options: object) -> None:
+        self.world.tick()
+        for name in services:
+            self.world.events.append(f"{self.name}: remove {name}")
+            del self.containers[name]
+
+    def stop(self, services: Collection[str]) -> None:
+        self._set_status(services, "exited", "stop")
+
+    def restart(self, services: Collection[str], _container_ids: Collection[str]) -> None:
+        self._set_status(services, "running", "restart")
+
+    def _set_status(self, services: Collection[str], status: str, event: str) -> None:
+        self.world.tick()
+        for name in services:
+            self.world.events.append(f"{self.name}: {event} {name}")
+            self.containers[name] = replace(self.containers[name], status=status)
+
+    def start(self, number: int, services: Collection[str], *, recreated, removed=(), **_options: object) -> None:
+        self.remove(removed)
+        for name in services:
+            self._start_service(number, name, is_forced=name in recreated)
+        self.last_started = list(self.containers.values())
+
+    def _start_service(self, number: int, name: str, *, is_forced: bool) -> None:
+        release, old = self.releases[number], self.containers.get(name)
+        image, config_hash = self.images[release.image_of(name)].id, hash_service(release.services[name])
+        if old is not None and old.is_live and old.config_hash == config_hash and not is_forced:
+            return
+        resolve = HostState({}, "/srv/shop").resolve
+        data = {target: resolve(mount.source) for target, mount in release.mounts_of(name).items() if mount.stores_data}
+        for target in IMAGES.get(image, set()) - release.mounts_of(name).keys():
+            data[target] = (old.data if old else {}).get(target) or f"{next(self.world.serials):064x}"
+        tokens = {target: self.disk.setdefault(source, next(self.world.serials)) for target, source in data.items()}
+        self.world.events.append(f"{self.name}: start {name}")
+        self.world.on_start(name, tokens)
+        self.containers[name] = Container(
+            str(next(self.world.serials)),
+            name,
+            data,
+            status="exited" if image in ("crash", "job") else "running",
+            exit_code=int(image == "crash"),
+            uptime_s=60,
+            image=release.image_of(name),
+            image_id=image,
+            config_hash=config_hash,
+            release=number,
+        )
+
+
+class MemoryWorld:
+    """The hosts, and the operator's copy of the registry."""
+
+    def __init__(self) -> None:
+        self.hosts = {name: MemoryHost(name, self) for name in ("a", "b", "c")}
+        self.registry: Registry = {}
+        self.published: dict[str, str] = {}
+        """The version that a pull of a repository yields; by default, the repository's name."""
+        self.images = ImageRequest()
+        self.serials = count(1)
+        self.events: list[str] = []
+        self.output: list[str] = []
+        self.on_start: Callable[[str, Mapping[str, int]], None] = lambda _name, _tokens: None
+        self.fault: tuple[int, BaseException] | None = None
+        """The number of operations that still succeed, and the error of all further ones."""
+
+    def load(self) -> Registry:
+        return self.registry
+
+    def save(self, registry: Registry) -> None:
+        self.registry = registry
+
+    def tick(self) -> None:
+        if self.fault is not None:
+            self.fault = (self.fault[0] - 1, self.fault[1])
+            if self.fault[0] < 0:
+                raise self.fault[1]
+
+    def rebuild(self, name: str) -> None:
+        self.hosts[name] = MemoryHost(name, self)
+
+    def images_of(self, name: str) -> list[str]:
+        return [host.containers[name].image_id for host in self.hosts.values() if name in host.containers]
+
+    def up(
+        self,
+        layout: Mapping[str, Mapping[str, Model]],
+        *selected: str,
+        force: bool = False,
+        skip: str = "",
+        **intended: Sequence[str],
+    ) -> list[str]:
+        """Deploy the services of each host, and return the events."""
+        releases = {name: build_release(services) for name, services in layout.items() if name != skip}
+        intent = Intent(releases, {skip: layout[skip]} if skip else {}, selected, **intended)
+        return self._run(
+            layout,
+            extend_probes(releases, intent.moved),
+            lambda _: Target(intent, images=self.images),
+            force=force,
+            skip=skip,
+        )
+
+    def down(self, *names: str) -> list[str]:
+        intent = Intent(dict.fromkeys(names, Release()))
+        return self._run(dict.fromkeys(names, ()), {}, lambda _: Target(intent))
+
+    def rollback(self, *names: str) -> list[str]:
+        return self._run(dict.fromkeys(names, ()), {}, lambda states: Target(Intent(select_rollback(states, names))))
+
+    def _run(self, placement, probed, choose_target, *, force: bool = False, skip: str = "") -> list[str]:
+        self.events, self.output = [], []
+        project = Project({"name": "shop"}, placement)
+        hosts = {name: self.hosts[name] for name in placement if name != skip}
+        Deployment(project, hosts, self, force=force, dry_run=False).run(probed, choose_target)
+        return self.events

@@ -1,0 +1,83 @@
+"""`weave compose ps` and `logs`: the containers of all reachable hosts. Neither needs the router or the lock."""
+
+import heapq
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from subprocess import Popen
+
+import click
+
+from weave.deployer.compose.deployment import in_parallel
+from weave.deployer.compose.host import ProjectHost
+from weave.deployer.compose.state import Container
+from weave.deployer.ssh import blank_control_characters
+from weave.errors import EnvironmentFailure, LocalError
+
+_LOGS = 'name=$1; shift; docker compose --project-name "$name" logs --no-color --timestamps "$@"'
+_SORTED_LOGS = f'lines=$({_LOGS}); printf "%s\\n" "$lines" | LC_ALL=C sort -sb -k3,3'
+"""A line is `web-1 | TIME TEXT`. Compose does not order the lines of different containers."""
+
+Containers = Mapping[str, Sequence[Container]]
+
+
+def read_containers(hosts: Mapping[str, ProjectHost], services: Collection[str]) -> Containers:
+    """Return the containers of some services, or of all. A host that does not answer is reported, and left out."""
+
+    def read(name: str) -> list[Container] | None:
+        try:
+            return [row for row in hosts[name].list_containers() if not services or row.service in services]
+        except EnvironmentFailure as exc:
+            click.echo(exc, err=True)
+            return None
+
+    containers = {name: rows for name, rows in in_parallel(hosts, read).items() if rows is not None}
+    if not containers:
+        raise EnvironmentFailure("no host of the project answers")
+    return containers
+
+
+def list_rows(containers: Containers) -> Iterator[list[str]]:
+    """Yield the table of `ps`, with its header."""
+    yield ["HOST", "SERVICE", "CONTAINER", "STATE", "HEALTH", "IMAGE", "RELEASE"]
+    for host, rows in containers.items():
+        for row in sorted(rows, key=lambda row: (row.service, row.name)):
+            state = f"exited ({row.exit_code})" if row.status == "exited" else row.status
+            health = row.health if row.health and row.status == "running" else "-"
+            cells = (host, row.service, row.name, state, health, row.image, str(row.release or "-"))
+            yield list(map(blank_control_characters, cells))
+
+
+def print_logs(
+    hosts: Mapping[str, ProjectHost], project_name: str, containers: Containers, options: Sequence[str]
+) -> None:
+    """Print the logs of some containers in the order of their times; with `--follow`, in the order of arrival."""
+    follows = "--follow" in options
+    services = {host: sorted({row.service for row in rows}) for host, rows in containers.items() if rows}
+    if not services:
+        raise LocalError("the reachable hosts have no such container")
+    with ThreadPoolExecutor(len(services)) as pool, ExitStack() as stack:
+        processes = {
+            host: stack.enter_context(
+                hosts[host].ssh.stream(_LOGS if follows else _SORTED_LOGS, project_name, *options, "--", *names)
+            )
+            for host, names in services.items()
+        }
+        streams = [_read_lines(host, process) for host, process in processes.items()]
+        if follows:
+            list(pool.map(_print_lines, streams))
+        else:
+            _print_lines(heapq.merge(*streams, key=lambda line: line.partition("| ")[2].partition(" ")[0]))
+        if failed := [host for host, process in processes.items() if process.wait()]:
+            raise EnvironmentFailure(f"cannot read the logs of {', '.join(failed)}")
+
+
+def _read_lines(host: str, process: Popen[bytes]) -> Iterator[str]:
+    assert process.stdout is not None
+    for line in filter(bytes.strip, process.stdout):
+        yield f"{host}: {blank_control_characters(click.unstyle(line.decode(errors='replace')).rstrip())}"
+
+
+def _print_lines(lines: Iterable[str]) -> None:
+    for line in lines:
+        click.echo(line)

@@ -1,0 +1,118 @@
+"""Supply policy labels where Docker reports none: for Compose's init containers, and while Docker starts.
+
+Compose runs `pre_start` in an init container that has its service's secrets and networks, but not its labels.
+
+A container that Docker has not identified may have any policy label, and no other policy may exist that would block it.
+So it gets an empty value, which allows nothing, for both labels. The exception is the boot, when Docker serves no API
+and starts only containers that have run before: these get only the labels that some container of this host has.
+"""
+
+import json
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, cast
+
+from store import Store
+from store.changes import Change, Delete, Put
+from weave.api.ignored_labels import close_misspelt_policy_labels
+from weave.api.services import ONE_OFF_LABEL
+from weave.errors import EnvironmentFailure
+from weave.logs import fields
+from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, LABELS_UNKNOWN, Labels, compose_service_of
+from weave.model.policy_labels import DENY_ALL, POLICY_LABELS
+from weave.runtimes.docker.engine import DockerApiClient, translate_parse_errors
+
+log = logging.getLogger("weave.docker")
+
+TABLE = "router.docker.policy_labels"
+SERVICE_UNKNOWN = "service-unknown"
+"""The value of `LABELS_UNKNOWN` for an init container whose service's labels Docker has not reported."""
+_CONFIG_HASH = "com.docker.compose.config-hash"
+_COMPOSE_VERSION = "com.docker.compose.version"
+_PRE_START_SINCE = (5, 3)
+
+
+async def inherit_policy_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
+    """Return the labels with which a container starts; for an init container, with the policy labels of its service.
+
+    If Docker does not report these in time, the init container is closed and marked with `SERVICE_UNKNOWN`.
+    """
+    labels = close_misspelt_policy_labels(labels)
+    if not _may_be_init_container(labels):
+        return labels
+    try:
+        with translate_parse_errors(f"the Compose service of container {container[:12]}"):
+            return {**labels, **await _read_inherited_labels(engine, container, labels)}
+    except EnvironmentFailure as exc:
+        log.warning("cannot read the policy labels of a Compose service", extra=fields(container=container, reason=exc))
+        return {**labels, LABELS_UNKNOWN: SERVICE_UNKNOWN, **DENY_ALL}
+
+
+def _may_be_init_container(labels: Labels) -> bool:
+    """Compose 5.3 sets only the project, the service and its version, as it does on the images that it builds."""
+    if compose_service_of(labels) is None or _CONFIG_HASH in labels or _COMPOSE_VERSION not in labels:
+        return False
+    version = tuple(map(int, re.findall("[0-9]{1,4}", labels[_COMPOSE_VERSION])))
+    return not version or version >= _PRE_START_SINCE  # some builds of Compose have an empty version
+
+
+async def _read_inherited_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
+    filters = json.dumps({"label": [f"{key}={labels[key]}" for key in (COMPOSE_PROJECT, COMPOSE_SERVICE)]})
+    listed = await engine.call("GET", "containers", "json", query={"all": "1", "filters": filters})
+    entries = {entry["Id"]: entry for entry in cast("list[Mapping[str, Any]]", listed)}
+    replicas = [entry for entry in entries.values() if _is_replica(entry["Labels"])]
+    if not replicas or any(replica["State"] == "running" for replica in replicas):  # Compose runs no `pre_start` then
+        return {}
+    service_labels = close_misspelt_policy_labels(max(replicas, key=lambda replica: replica["Created"])["Labels"])
+    inherited = {name: service_labels[name] for name in POLICY_LABELS if name in service_labels}
+    if inherited.keys().isdisjoint(labels):
+        return inherited
+    # As in Docker, the service's label replaces that of the image, but not one that `docker run --label` has set.
+    image = await engine.inspect("images", entries[container]["ImageID"], "json")
+    image_labels = image["Config"].get("Labels") or {}
+    return {name: text for name, text in inherited.items() if labels.get(name) == image_labels.get(name)}
+
+
+def _is_replica(labels: Labels) -> bool:
+    return _CONFIG_HASH in labels and labels.get(ONE_OFF_LABEL) != "True"
+
+
+class PolicyLabelRecord:
+    """Stores the names of the policy labels that Docker's containers have, whether they run or not."""
+
+    def __init__(self, store: Store, *, is_outdated: bool = False) -> None:
+        """`is_outdated` means that the state file is new or a backup, and so may lack a label."""
+        self._store = store
+        self._is_outdated = is_outdated
+
+    async def choose_provisional(self, *, is_docker_starting: bool) -> dict[str, str]:
+        """Return the labels for a container that Docker has not identified yet."""
+        if is_docker_starting and not self._is_outdated:
+            return {LABELS_UNKNOWN: "true", **dict.fromkeys(sorted(await self._read_names()), "")}
+        await self.add(DENY_ALL)  # the host may reboot before Docker identifies the container
+        return {LABELS_UNKNOWN: "true", **DENY_ALL}
+
+    async def add(self, labels: Labels) -> None:
+        """Record the policy labels of a container that is about to start."""
+        if names := labels.keys() & set(POLICY_LABELS):
+            await self._commit(added=names - await self._read_names())
+
+    async def replace(self, label_sets: Iterable[Labels]) -> None:
+        """Record exactly the policy labels of these containers."""
+        names = {
+            name for labels in map(close_misspelt_policy_labels, label_sets) for name in POLICY_LABELS if name in labels
+        }
+        stored = await self._read_names()
+        await self._commit(added=names - stored, removed=stored - names)
+        self._is_outdated = False
+
+    async def _read_names(self) -> set[str]:
+        rows = await self._store.read(TABLE)
+        return {name for name in POLICY_LABELS if name.encode() in rows}
+
+    async def _commit(self, added: Iterable[str], removed: Iterable[str] = ()) -> None:
+        changes: list[Change] = [Put(TABLE, name.encode(), b"") for name in sorted(added)]
+        changes += [Delete(TABLE, name.encode()) for name in sorted(removed)]
+        if changes:
+            await self._store.commit(changes)

@@ -1,0 +1,41 @@
+"""Register replacements with the router."""
+
+from weave.api.report import FeatureRows
+from weave.controllers.component import Component
+from weave.controllers.router_core import RouterCore
+from weave.model.runtime_containers import Unready
+from weave.runtimes.docker.cache import ContainerCache
+from weave.runtimes.docker.engine import DockerApiClient
+from weave.runtimes.docker.replacement import routes
+from weave.runtimes.docker.replacement.controller import ReplacementController
+from weave.runtimes.docker.replacement.handover import Handover
+from weave.runtimes.docker.replacement.switch import Environment
+from weave.traffic.services.controller import ServiceController
+
+
+def build_replacements(
+    core: RouterCore, engine: DockerApiClient, cache: ContainerCache, services: ServiceController
+) -> Component:
+    """Build the component."""
+    handover = Handover(core.containers, core.networks)
+    environment = Environment(
+        engine=engine,
+        cache=cache,
+        handover=handover,
+        report_rows=core.component_registry.report_rows,
+        expedite_health_checks=services.backends.expedite_health_checks,
+    )
+
+    def set_standby(containers: frozenset[str]) -> None:
+        core.runtime_inventory.set_unready_containers("replacements", dict.fromkeys(containers, Unready.STANDBY))
+
+    controller = ReplacementController(environment, core.settings.socket, set_standby)
+    return Component(
+        name="replacements",
+        restore_state=controller.load,
+        tasks=(controller.run,),
+        api_operations=routes.api_operations(controller),
+        report_rows=lambda: FeatureRows(
+            Replacements=controller.list_reports(), PermanentIPs=handover.list_permanent_ips()
+        ),
+    )

@@ -1,0 +1,272 @@
+"""Take one replacement through its phases. Every phase has a deadline, and can begin again after a router restart.
+
+Until `STOPPING`, a failure returns all requests to the old container. From then on, the router retries.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from math import inf
+from pathlib import Path
+
+import trio
+
+from weave.api.replacements import Phase
+from weave.api.report import FeatureRows
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.logs import fields
+from weave.runtimes.docker.cache import ContainerCache
+from weave.runtimes.docker.container import Inspection
+from weave.runtimes.docker.engine import START_DEADLINE_S, DockerApiClient, NoSuchObject
+from weave.runtimes.docker.replacement import state
+from weave.runtimes.docker.replacement.handover import Handover
+from weave.runtimes.docker.replacement.ruleset import REUSED_S
+from weave.runtimes.docker.replacement.sockets import ContainerSockets
+from weave.runtimes.docker.replacement.state import Connection, Replacement
+from weave.system.concurrency import poll_until
+
+log = logging.getLogger("weave.docker")
+
+POLL_S = 0.05
+LISTEN_TIMEOUT_S = 120.0
+"""How long a container without a health check may take to become ready."""
+HEALTH_TIMEOUT_S = 600.0
+PUBLISH_TIMEOUT_S = 5.0
+"""How long a service or a site may take to list the new container, which may no longer have the label."""
+DNS_TTL_S = 1.2
+"""The default TTL, and the time for gossip. A client with an older answer is covered by the hold."""
+PROXY_TIMEOUT_S = 7.5
+"""How long a proxy may keep using its keep-alive connections. Traefik polls every 5 s, and throttles for 2 s."""
+HOLD_S = 5
+"""How long a hold outlasts the router, or the old container's grace period."""
+DRAINED_S = 15
+"""How long the caller may take to begin to stop a drained container."""
+DETACH_TIMEOUT_S = 20.0
+RETRIES, RETRY_S = 60, 2.0
+"""The attempts to stop a container, which outlast a restart of Docker."""
+
+
+@dataclass(frozen=True, slots=True)
+class Environment:
+    """What all replacements use."""
+
+    engine: DockerApiClient
+    cache: ContainerCache
+    handover: Handover
+    report_rows: Callable[[], FeatureRows]
+    expedite_health_checks: Callable[[str], None]
+
+    async def inspect(self, container_id: str) -> Inspection:
+        """Inspect a container now, which may have been removed. A switch cannot wait for the debounce of the cache."""
+        try:
+            return await self.cache.inspect(container_id)
+        except NoSuchObject:
+            return state.REMOVED
+
+    def find_netns(self, container: str) -> Path | None:
+        """Return the network namespace of a container that is attached. That is never the host's namespace."""
+        return next((attachment.netns for attachment in self.handover.list_attachments(container)), None)
+
+
+class Switch:
+    """One running replacement."""
+
+    def __init__(self, replacement: Replacement, environment: Environment, save: Callable[[Replacement], None]) -> None:
+        """`save` stores the record, and applies its standby."""
+        self._replacement = replacement
+        self._environment = environment
+        self._save = save
+        self._old_sockets = ContainerSockets(partial(environment.find_netns, replacement.old), replacement.ports)
+        self._new_sockets = ContainerSockets(partial(environment.find_netns, replacement.new))
+        self._running_since = inf
+
+    async def run(self) -> None:
+        """Run the remaining phases. Each returns the next phase."""
+        phases: dict[Phase, Callable[[], Awaitable[Phase]]] = {
+            Phase.STARTING: self._wait_until_ready,
+            Phase.SWITCHING: self._wait_until_published,
+            Phase.DRAINING: self._drain,
+            Phase.DRAINED: self._wait_until_stopped,
+            Phase.STOPPING: self._take_over,
+            Phase.ABORTING: self._abort,
+        }
+        is_tracking, failures = False, 0
+        while (phase := self._replacement.phase) is not Phase.ENDED:
+            try:
+                if not is_tracking and phase is not Phase.ABORTING:
+                    await self._old_sockets.track_requests()
+                    is_tracking = True
+                self._advance(await phases[phase]())
+            except WeaveError as exc:
+                log.warning(
+                    "replacement failed", extra=fields(container=self._replacement.key, phase=phase, reason=exc)
+                )
+                is_tracking, failures = False, failures + 1
+                if phase not in (Phase.STOPPING, Phase.ABORTING):
+                    self._advance(Phase.ABORTING, str(exc))
+                elif failures < RETRIES:
+                    await trio.sleep(RETRY_S)
+                else:
+                    self._advance(Phase.ENDED, str(exc))
+
+    def _advance(self, phase: Phase, error: str = "") -> None:
+        self._replacement = replace(self._replacement, phase=phase, error=self._replacement.error or error)
+        self._save(self._replacement)
+
+    async def _inspect_new(self) -> Inspection:
+        """Describe the new container; raise `EnvironmentFailure` if it has failed."""
+        new = await self._environment.inspect(self._replacement.new)
+        if failure := state.explain_failure(new):
+            raise EnvironmentFailure(f"the new container {failure}")
+        if new.state == "running":
+            self._running_since = min(self._running_since, trio.current_time())
+        return new
+
+    def _read_backend_states(self) -> tuple[dict[str, str], dict[str, str]]:
+        rows = self._environment.report_rows()
+        old, new = self._replacement.old, self._replacement.new
+        return state.list_backend_states(rows, old) if old else {}, state.list_backend_states(rows, new)
+
+    async def _wait_until_ready(self) -> Phase:
+        begin = trio.current_time()
+        while True:
+            new = await self._inspect_new()
+            reason = await self._explain_unready(new) if new.state == "running" else "has not started"
+            if not reason:
+                return Phase.SWITCHING if self._replacement.old else Phase.ENDED
+            timeout_s = HEALTH_TIMEOUT_S if new.health_status else LISTEN_TIMEOUT_S
+            timeout_s = START_DEADLINE_S if new.state == "created" else timeout_s
+            if trio.current_time() - begin >= timeout_s:
+                raise EnvironmentFailure(f"the new container is not ready after {timeout_s:.0f} s: it {reason}")
+            await trio.sleep(2 * POLL_S)
+
+    async def _explain_unready(self, new: Inspection) -> str:
+        uptime_s = trio.current_time() - self._running_since
+        paths = {attachment.netns for attachment in self._environment.handover.list_attachments(new.container_id)}
+        # The driver registers the aliases together with this path. After a router restart, the path stays Docker's.
+        has_aliases = paths == {Path(f"/proc/{new.pid}/ns/net")} or uptime_s >= PUBLISH_TIMEOUT_S
+        if not (paths and has_aliases):
+            return "is not attached"
+        listening = await self._new_sockets.list_listening_ports()
+        if reason := state.explain_unready(self._replacement, new, listening, uptime_s):
+            return reason
+        old_states, new_states = self._read_backend_states()
+        if service := state.find_failing_check(old_states, new_states):
+            self._environment.expedite_health_checks(new.container_id)
+            return f"fails the health check of the {service}"
+        unchecked = [name for name in old_states.keys() - new_states.keys() if name.startswith("service ")]
+        return f"is no backend of the {min(unchecked)}" if unchecked and uptime_s < PUBLISH_TIMEOUT_S else ""
+
+    async def _wait_until_published(self) -> Phase:
+        def is_published() -> bool:
+            old_states, new_states = self._read_backend_states()
+            return all(new_states.get(name) == "up" for name, old_state in old_states.items() if old_state == "up")
+
+        await self._environment.handover.share_name(self._replacement)
+        with trio.move_on_after(PUBLISH_TIMEOUT_S):
+            await poll_until(is_published, POLL_S)
+        await trio.sleep(POLL_S)  # the old container's standby must not overtake this gossip
+        return Phase.DRAINING
+
+    async def _drain(self) -> Phase:
+        """Wait for the open requests before the hold, so that a slow request does not delay other clients."""
+        grace_s = state.grace_period_s(await self._environment.inspect(self._replacement.old))
+        await self._wait_for_clients_to_leave()
+        endless = (await self._old_sockets.read_traffic()).finite
+        deadline = trio.current_time() + grace_s
+        while endless and trio.current_time() < deadline:
+            endless &= (await self._poll_traffic()).finite
+        await self._wait_with_hold(endless, grace_s)
+        if self._replacement.new:
+            return Phase.STOPPING
+        await self._old_sockets.hold_syns(grace_s + DRAINED_S)
+        return Phase.DRAINED
+
+    async def _wait_for_clients_to_leave(self) -> None:
+        """Wait for DNS caches and for proxies, and monitor the new container."""
+        proxies = state.list_proxy_ips(self._environment.report_rows(), self._replacement.old)
+        begin = trio.current_time()
+        while True:
+            traffic = await self._poll_traffic()
+            now = trio.current_time()
+            timeout_s = PROXY_TIMEOUT_S if traffic.is_reused_by(proxies) else DNS_TTL_S
+            if now >= begin + max(timeout_s, self._replacement.monitor_s):
+                return
+
+    async def _wait_with_hold(self, endless: frozenset[Connection], timeout_s: float) -> None:
+        """Wait until no answer is owed. A keep-alive connection gets a short time to pause between two requests."""
+        begin = renew_at = trio.current_time()
+        while True:
+            if trio.current_time() >= renew_at:
+                await self._old_sockets.hold_syns(HOLD_S)
+                renew_at = trio.current_time() + HOLD_S / 2
+            traffic = await self._poll_traffic()
+            elapsed_s = trio.current_time() - begin
+            owed = traffic.finite | traffic.unanswered if elapsed_s < REUSED_S + 2 * POLL_S else traffic.finite
+            if owed <= endless or elapsed_s >= timeout_s:
+                return
+
+    async def _poll_traffic(self) -> state.Traffic:
+        await trio.sleep(POLL_S)
+        if self._replacement.new:
+            await self._inspect_new()
+        return await self._old_sockets.read_traffic()
+
+    async def _wait_until_stopped(self) -> Phase:
+        grace_s = state.grace_period_s(await self._environment.inspect(self._replacement.old))
+        with trio.move_on_after(grace_s + DRAINED_S):
+            await self._wait_until_detached()
+        await self._old_sockets.release()
+        return Phase.ENDED
+
+    async def _wait_until_detached(self) -> None:
+        await poll_until(lambda: not self._environment.handover.list_attachments(self._replacement.old))
+
+    async def _take_over(self) -> Phase:
+        replacement, environment = self._replacement, self._environment
+        store = environment.handover.networks.previous_addresses
+        old = await environment.inspect(replacement.old)
+        grace_s = state.grace_period_s(old)
+        new = await environment.cache.refresh_container(replacement.new)
+        failure = state.explain_failure(new.inspection if new else state.REMOVED)
+        if new is None or (failure and old.state == "running"):  # the router has been down since the drain
+            self._advance(Phase.ABORTING, f"the new container {failure}")
+            return Phase.ABORTING
+        environment.handover.retain_ips(replacement, grace_s)
+        with store.reserve_while_joining(replacement.addresses):
+            await self._old_sockets.hold_syns(grace_s + HOLD_S)
+            await self._stop(old)
+            with trio.move_on_after(DETACH_TIMEOUT_S):
+                await self._wait_until_detached()
+            await environment.handover.move_ips(replacement, new.addresses)
+        with suppress(NoSuchObject):
+            await environment.engine.call("DELETE", "containers", replacement.old, deadline_s=START_DEADLINE_S)
+        if new.name != replacement.name:
+            await environment.engine.call(
+                "POST", "containers", new.container_id, "rename", query={"name": replacement.name}
+            )
+        log.info(
+            "container replaced", extra=fields(container=replacement.name, old=replacement.old, new=replacement.new)
+        )
+        return Phase.ENDED
+
+    async def _abort(self) -> Phase:
+        """Stop the new container. It stays, so that its log can be read."""
+        try:
+            await self._old_sockets.release()
+        except EnvironmentFailure as exc:  # a hold expires by itself, but the end of the standby needs the stop
+            log.warning("cannot end a drain", extra=fields(container=self._replacement.old, reason=exc))
+        if self._replacement.new:
+            await self._stop(await self._environment.inspect(self._replacement.new))
+        return Phase.ENDED
+
+    async def _stop(self, container: Inspection) -> None:
+        if container is state.REMOVED:
+            return
+        deadline_s = state.grace_period_s(container) + START_DEADLINE_S
+        with suppress(NoSuchObject):
+            await self._environment.engine.call(
+                "POST", "containers", container.container_id, "stop", deadline_s=deadline_s
+            )
