@@ -12,9 +12,9 @@ from scripts.helm_values import documented_values
 from scripts.metric_declarations import read_metric_declarations
 from tests.unit.api.fake import OPERATIONS
 from weave.api import codes
-from weave.api.findings import FindingType
+from weave.api.diagnosis.findings import FindingType
+from weave.api.diagnosis.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.api.server.operations import Operation
-from weave.api.severity import BROKEN, NOTE, OK, RULES, WARNING, default_severity
 from weave.cli.app import GROUPS, OLDER_SPELLINGS, weave
 from weave.cli.diagnosis.finding_help import describe_fix, describe_meaning
 from weave.config.options import argparse_actions_by_option, build_parser

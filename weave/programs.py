@@ -10,7 +10,7 @@ INTERRUPTED = 130
 
 def _run_module_main(module: str, *, defers_openssl: bool = True) -> NoReturn:
     try:
-        from weave.system.imports import defer_openssl_imports, guard_imports
+        from weave.system.daemon.imports import defer_openssl_imports, guard_imports
 
         guard_imports()
         if defers_openssl:

@@ -23,7 +23,7 @@ from weave.api.client import Client
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import namespace
-from weave.system.procfs import read_process_file
+from weave.system.linux.procfs import read_process_file
 
 NAME = "growth"
 MEASURED = "ten times the containers: attach; register a name; restart. Thirty times: CPU of a remote weave-npc"

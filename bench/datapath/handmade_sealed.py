@@ -14,7 +14,7 @@ from weave.net.host.namespace import open_namespace, run_in_netns
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
 from weave.netlink.generic import get_family, read_family_id
-from weave.netlink.wireguard import FAMILY, WireGuardPeer, set_device, set_peers
+from weave.netlink.tunnels.wireguard import FAMILY, WireGuardPeer, set_device, set_peers
 from weave.noise.keys import KeyPair
 
 DEVICE, PORT = "wg0", 51820

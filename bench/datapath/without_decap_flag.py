@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 import weave
 from weave.features.flows.cache.kernel import BYTECODE
-from weave.system import bpf
+from weave.system.linux import bpf
 
 PACKAGE = Path(weave.__file__).parent
 INSTRUCTION_BYTES = 8

@@ -302,7 +302,7 @@ def serve() -> None:
 
     from weave.dns.cluster.services import ClusterService
     from weave.dns.cluster.zone import ClusterZone
-    from weave.dns.record_store import RecordStore
+    from weave.dns.records.record_store import RecordStore
     from weave.dns.server import DnsConfig, DnsServer
     from weave.model.names import PeerName
 

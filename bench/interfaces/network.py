@@ -23,7 +23,7 @@ from bench.framework.harness import CannotMeasure
 from bench.interfaces.workloads import CLIENT, SERVER, SERVER_PORT, Workload, build_policy
 from bench.policy.policy_set import apply_policies, wait_until_enforced
 from bench.testbed.processes import children_cpu_seconds, precise_cpu_seconds
-from weave.api.services import ServiceReport
+from weave.api.traffic.services import ServiceReport
 from weave.lab import kernel, probes
 from weave.net.host.namespace import run_in_netns
 

@@ -24,7 +24,7 @@ from bench.testbed.processes import answering
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace
-from weave.traffic.vip.lan import LEASE_ADDRESS
+from weave.traffic.vip.kernel.lan import LEASE_ADDRESS
 
 NAME = "outside"
 MEASURED = "time without an answer at an outside address after a power cut and after a stop of its holder; keepalived"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from tests.home_lab.deployment import HomeLab
 from tests.lab.wan.acme import ROOT_CERTIFICATE
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.severity import BROKEN, WARNING
 
 FAILOVER_S = 15
 """The documented time after which no request goes to a host that has lost power."""

@@ -35,8 +35,8 @@ from tests.home_lab.traffic import (
 )
 from tests.lab.wan import acme
 from tests.lab.world import LAB
-from weave.api.findings import Basis
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.findings import Basis
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 
 pytestmark = [*LAB, pytest.mark.needs("pivot_root", "dnsmasq", "knotd", "redis-server", *acme.PROGRAMS)]

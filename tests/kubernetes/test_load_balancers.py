@@ -16,7 +16,7 @@ from tests.kubernetes.workload import SERVE, Workload, pod
 from tests.scripts import read_script
 from tests.testbed.kubernetes.bare_cluster import KubernetesError, wait_for
 from tests.testbed.kubernetes.config import LAB, SUBNET
-from weave.traffic.vip.handover import ROUND_TIMEOUT_S
+from weave.traffic.vip.connections.handover import ROUND_TIMEOUT_S
 
 pytestmark = pytest.mark.needs("bird")
 OUTSIDE, CLIENT = f"{SUBNET}.50", f"{SUBNET}.200"

@@ -11,11 +11,11 @@ from ipaddress import ip_address, ip_interface
 
 import trio
 
-from weave.controllers.containers.endpoints import CHANNEL, encode_endpoint
+from weave.controllers.containers.gossip.endpoints import CHANNEL, encode_endpoint
 from weave.mesh import channels
 from weave.mesh.core import MeshCore
 from weave.mesh.handshake.password import OPEN_PSK
-from weave.mesh.identity import Identity, KeyVerifier
+from weave.mesh.keys.identity import Identity, KeyVerifier
 from weave.mesh.members.network_identity import RingRef
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, MeshServiceConfig

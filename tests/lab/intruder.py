@@ -20,7 +20,7 @@ from weave.mesh.handshake.exchange import Handshake, HandshakeResult, Hello
 from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 from weave.mesh.members.network_identity import HELLO_KEY, NETWORK_CLAIM, NetworkClaim
 from weave.mesh.messages import Disconnect, GossipDelta, GossipEntryBatch, Heartbeat, Message, Unicast, decode, encode
 from weave.model.names import PeerName

@@ -15,7 +15,7 @@ from tests.lab.world import World
 from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.names import SWITCH, UNDERLAY, namespace
-from weave.traffic.vip.lan import LEASE_ADDRESS
+from weave.traffic.vip.kernel.lan import LEASE_ADDRESS
 
 CLIENT = {4: str(UNDERLAY.network_address + 250), 6: "fd00:51::250"}
 MAC = "02:1a:b0:01:00:02"

@@ -30,7 +30,7 @@ from tests.runtimes.hosts import (
 )
 from tests.runtimes.podman import Podman
 from tests.scripts import read_script
-from weave.api.workloads import endpoints_with_workloads
+from weave.api.monitoring.workloads import endpoints_with_workloads
 from weave.lab import probes
 from weave.lab.names import SWITCH
 

@@ -14,7 +14,7 @@ from tests.sim.cluster import Cluster
 from tests.sim.containers import SERVICES, ContainerHost
 from tests.sim.world import InvariantBroken, World
 from weave.api import codes
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.ipam.limits import STALE_SYNC_TIMEOUT_S
 from weave.mesh.peers import MeshConfig

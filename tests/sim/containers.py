@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 
 from tests.sim.allocator import CHANNEL as ALLOCATION
 from tests.sim.allocator import Allocator, Ledger
-from weave.controllers.containers.address_conflicts import find_address_conflicts
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
-from weave.controllers.containers.endpoints import encode_endpoint
-from weave.controllers.containers.remote_endpoints import (
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import encode_endpoint
+from weave.controllers.containers.gossip.remote_endpoints import (
     Announced,
     GossipedAddressTracker,
     ServiceIps,
     announced_addresses,
 )
+from weave.controllers.containers.ips.address_conflicts import find_address_conflicts
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
 from weave.net.model import Endpoint

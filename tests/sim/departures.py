@@ -12,7 +12,7 @@ from tests.sim.cluster import Cluster, ip_of
 from tests.sim.containers import ContainerHost
 from tests.sim.node import CONTROL_PORT
 from tests.sim.world import InvariantBroken, World
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
 from weave.ipam.retention import peers_to_retain
 from weave.mesh import limits
 from weave.mesh.gossip import rows

@@ -25,8 +25,8 @@ from tests.sim.network import Network
 from tests.sim.node import Node
 from tests.sim.world import InvariantBroken, World
 from weave.config.options import DEFAULT_CONNECTION_LIMIT
-from weave.controllers.containers.endpoint_table import EndpointTable
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoint_table import EndpointTable
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.lww import VersionedValue
 from weave.features.clusters.exchange import GossipImportSinks, JoinedClusterImporter
 from weave.features.clusters.gossip import REGISTRY, ClusterRegistration, cluster_from_features

@@ -19,7 +19,7 @@ from tests.sim.containers import ContainerHost, HostAllocator
 from tests.sim.node import CONTROL_PORT, Node
 from tests.sim.world import InvariantBroken, World
 from weave.controllers.address_space import IpamAddressSpace
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
 from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, RejoinMode
 from weave.mesh.dialing import discovery
 from weave.mesh.dialing.backoff import LONGEST_RETRY_S

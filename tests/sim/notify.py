@@ -18,8 +18,8 @@ from tests.sim.scribe import Scribe
 from tests.sim.world import World
 from tests.unit.features.notify.observations import crash, endpoint, observe
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.notify import ReceiverFormat
+from weave.api.diagnosis.findings import Finding
+from weave.api.monitoring.notify import ReceiverFormat
 from weave.api.presence import HostState
 from weave.controllers.component import ComponentRegistry, start_component_tasks
 from weave.controllers.presence.view import Presence

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from tests.sim.notify import Host, Request, Site
 from tests.sim.world import InvariantBroken
 from weave.api import codes
-from weave.api.notify import ReceiverFormat
+from weave.api.monitoring.notify import ReceiverFormat
 from weave.features.notify import sender
 from weave.features.notify.messages import RATE_LIMIT_NOTICE
 from weave.features.notify.survey import Outcome, Survey

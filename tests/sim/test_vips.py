@@ -6,8 +6,8 @@ import pytest
 
 from tests.sim import vips
 from tests.sim.vip_lan import Host, Lan
-from weave.traffic.vip import events
-from weave.traffic.vip.lifecycle import Phase
+from weave.traffic.vip.core import events
+from weave.traffic.vip.core.lifecycle import Phase
 
 SEEDS = range(6)
 SEEDS_PER_BATCH = 50

@@ -16,13 +16,13 @@ from random import Random
 
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.names import PeerName
-from weave.traffic.vip import events
-from weave.traffic.vip.election import AnnouncerKind, VipClaim
-from weave.traffic.vip.eligibility import Nic
-from weave.traffic.vip.lan import RESTART_LEASE_S
-from weave.traffic.vip.lifecycle import VipLifecycle
+from weave.traffic.vip.core import events
+from weave.traffic.vip.core.election import AnnouncerKind, VipClaim
+from weave.traffic.vip.core.eligibility import Nic
+from weave.traffic.vip.core.lifecycle import VipLifecycle
+from weave.traffic.vip.core.reasons import DRAINED
+from weave.traffic.vip.kernel.lan import RESTART_LEASE_S
 from weave.traffic.vip.limits import LEASE_S, PROBE_TIMEOUT_S, RENEWAL_S
-from weave.traffic.vip.reasons import DRAINED
 
 MESH_TIMEOUT_S = 8.0
 GOSSIP_S = 0.05

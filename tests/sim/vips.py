@@ -17,7 +17,7 @@ from random import Random
 
 from tests.sim.vip_lan import CLIENT_SEGMENT, Host, Lan
 from weave.model.addresses import IPAddress
-from weave.traffic.vip import events
+from weave.traffic.vip.core import events
 from weave.traffic.vip.limits import BACKOFF_S
 
 FAULTS_PER_SEED = 5

@@ -13,7 +13,7 @@ from tests.lab.dockerd import IMAGE
 from tests.lab.world import World
 from tests.programs import PROJECT
 from tests.runtimes.hosts import Runtime
-from weave.api.sites import PROVIDER_URL
+from weave.api.traffic.sites import PROVIDER_URL
 from weave.lab.names import SWITCH
 
 DOCKER_VERSION = "28"

@@ -30,7 +30,7 @@ from tests.programs import PROJECT
 from tests.sites import projects, proxies
 from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
 from tests.sites.proxies import DOCKER_VERSION, SETTLE_S, expect_within, read_traefik_api, request, start
-from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
+from weave.api.traffic.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.ipam.limits import FREED_HOLD_S
 from weave.lab import probes
 from weave.lab.names import SWITCH, namespace

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from weave.controllers.containers import endpoints
-from weave.controllers.containers.leases import LEASES
+from weave.controllers.containers.gossip import endpoints
+from weave.controllers.containers.ips.leases import LEASES
 from weave.controllers.containers.records import ATTACHMENTS
 from weave.controllers.hosts import directory
 from weave.controllers.lww import ChannelCodec
@@ -29,7 +29,7 @@ from weave.features.policy.policy_set import storage as policy_storage
 from weave.features.policy.policy_set.gossip import CHUNKS
 from weave.features.policy.policy_set.hold import storage as lag_storage
 from weave.features.revocation.controller import RECORDS
-from weave.kube.node import membership
+from weave.kube.node.record import membership
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.members.network_identity import NETWORK_CLAIM
 from weave.mesh.routing import topology
@@ -37,8 +37,8 @@ from weave.model.names import PeerName
 from weave.net.crypt import key_messages
 from weave.net.sleeve.control import messages as sleeve
 from weave.runtimes.docker.connectivity import records as docker
-from weave.runtimes.docker.images import ORIGINS
-from weave.runtimes.docker.reattach import SPECS
+from weave.runtimes.docker.containers.images import ORIGINS
+from weave.runtimes.docker.containers.reattach import SPECS
 from weave.runtimes.docker.weave_net.record import TAKEOVERS
 from weave.runtimes.secondary import records as secondary
 from weave.traffic.services import gossip as services

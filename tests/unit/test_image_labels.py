@@ -11,10 +11,17 @@ from store.memory import MemoryStore
 from tests.unit.runtimes.docker.cached import cache_of
 from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.model.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE, POD_NAMESPACE, Labels
-from weave.runtimes.docker import inventory
-from weave.runtimes.docker.engine import NoSuchObject
-from weave.runtimes.docker.images import LabelOriginRecord
+from weave.model.containers.labels import (
+    COMPOSE_IMAGE,
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    NAMESPACE,
+    POD_NAMESPACE,
+    Labels,
+)
+from weave.runtimes.docker.client.engine import NoSuchObject
+from weave.runtimes.docker.containers import inventory
+from weave.runtimes.docker.containers.images import LabelOriginRecord
 from weave.runtimes.podman.inventory import list_podman_containers
 
 CONTAINER, IMAGE = "c" * 64, "1" * 64

@@ -30,8 +30,8 @@ UNUSED = (
     "weave.net.crypt.effects",
     "weave.net.crypt.key_messages",
     "weave.net.crypt.service",
-    "weave.netlink.wireguard",
-    "weave.netlink.xfrm",
+    "weave.netlink.tunnels.wireguard",
+    "weave.netlink.tunnels.xfrm",
 )
 """Modules that a router imports only for a password, or when the host uses their feature."""
 UNUSED_BY_DAEMONS = ("click", "prometheus_client", "rich", "urllib.request", "yaml")

@@ -5,15 +5,15 @@ from collections.abc import Callable
 import pytest
 
 from weave.api.address_request import parse_address_requests
-from weave.api.egress import parse_egress_rule
-from weave.api.services import parse_external_ips
-from weave.controllers.containers.endpoints import decode_endpoint
+from weave.api.traffic.egress import parse_egress_rule
+from weave.api.traffic.services import parse_external_ips
+from weave.controllers.containers.gossip.endpoints import decode_endpoint
 from weave.controllers.networks.registry import NETWORKS
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.model import addresses
+from weave.model.dns.resolv_conf import parse_name_servers
 from weave.model.names import PeerName
-from weave.model.resolv_conf import parse_name_servers
 from weave.nft.hooks import quote_ifname
 from weave.traffic.services.gossip import decode_definition
 from weave.wire import WireError, pack

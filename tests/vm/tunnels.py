@@ -36,7 +36,7 @@ from weave.logs import configure
 from weave.net.crypt import limits
 from weave.net.crypt.candidates import KernelTunnel
 from weave.net.crypt.capability import probe_kernel
-from weave.netlink import xfrm
+from weave.netlink.tunnels import xfrm
 from weave.system import commands
 
 SWITCH_S = 400.0

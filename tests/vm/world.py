@@ -22,7 +22,7 @@ from weave.net.model import WIREGUARD_DEVICE
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
 from weave.netlink.generic import get_family, read_family_id
-from weave.netlink.wireguard import FAMILY, WireGuardDevice, get_device, merge_devices, read_device
+from weave.netlink.tunnels.wireguard import FAMILY, WireGuardDevice, get_device, merge_devices, read_device
 
 MARK = b"the quick brown fox jumps over the lazy dog"
 PORT = 5555

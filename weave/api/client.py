@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 from urllib.parse import quote
 
-from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
+from weave.api.http.http1 import HttpResponse, ResponseReader, encode_request, request_path
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import LocalError, RemoteError
 from weave.system.router_command import start_advice

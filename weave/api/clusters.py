@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import NotRequired, TypedDict
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.text.formatting import align_columns
 from weave.model.addresses import IPAddress, ip_network
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
-from weave.model.withheld_labels import rejoin_labels
+from weave.model.containers.withheld_labels import rejoin_labels
 
 DEFAULT_INTERFACE = "ethwe"
 """The interface name that Weave Net used inside a container. CNI runtimes request `eth0`."""

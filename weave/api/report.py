@@ -8,13 +8,13 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import NotRequired, TypedDict
 
-from weave.api.check import FindingReport
 from weave.api.clusters import ClusterReport
-from weave.api.egress import EgressReport
+from weave.api.diagnosis.check import FindingReport
 from weave.api.replacements import ReplacementReport
-from weave.api.services import ServiceReport
-from weave.api.sites import SiteReport
-from weave.api.vip import VipReport
+from weave.api.traffic.egress import EgressReport
+from weave.api.traffic.services import ServiceReport
+from weave.api.traffic.sites import SiteReport
+from weave.api.traffic.vip import VipReport
 
 MODE_VXLAN = "vxlan"
 MODE_DIRECT = "direct"

@@ -8,7 +8,7 @@ import click
 
 from weave.api.client import Client
 from weave.api.report import IpamReport, Report
-from weave.diagnosis.findings.ipam import ipam_findings
+from weave.diagnosis.findings.hosts.ipam import ipam_findings
 from weave.diagnosis.status import parse_ipam
 from weave.errors import LocalError, RemoteError
 

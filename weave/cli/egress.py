@@ -5,7 +5,7 @@ from typing import cast
 
 import click
 
-from weave.api.egress import EgressReport, parse_via_host
+from weave.api.traffic.egress import EgressReport, parse_via_host
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 
 

@@ -8,7 +8,7 @@ from typing import cast
 import click
 
 from weave.api.client import Refused
-from weave.api.notify import (
+from weave.api.monitoring.notify import (
     MAX_PAUSE_S,
     MAX_URL_CHARACTERS,
     NO_RECEIVER,

@@ -5,8 +5,8 @@ from typing import cast
 
 import click
 
-from weave.api.services import ServiceReport, parse_check_duration, publish_warnings
-from weave.api.vip import vip_configuration_warnings
+from weave.api.traffic.services import ServiceReport, parse_check_duration, publish_warnings
+from weave.api.traffic.vip import vip_configuration_warnings
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, detect_terminal, print_json, router_client, with_output_options
 from weave.cli.containers.workloads import find_container_id, workload_to_selector

@@ -1,11 +1,13 @@
 """Render services, their backends and their VIPs for a terminal. No I/O.
 
-Scripts get the stable format of `weave.api.services.render_services`.
+Scripts get the stable format of `weave.api.traffic.services.render_services`.
 """
 
 from collections.abc import Iterator, Sequence
 
-from weave.api.services import (
+from weave.api.text.formatting import put_protocol_first
+from weave.api.text.ids import short_id
+from weave.api.traffic.services import (
     ServiceReport,
     count_backends,
     describe_backends,
@@ -13,9 +15,7 @@ from weave.api.services import (
     non_default_service_options,
     publish_warnings,
 )
-from weave.api.text.formatting import put_protocol_first
-from weave.api.text.ids import short_id
-from weave.api.vip import VipReport
+from weave.api.traffic.vip import VipReport
 from weave.cli.tables import Cell, Terminal
 
 _BACKEND_COLOURS = {"up": "ok", "starting": "warning", "draining": "warning"}

@@ -6,10 +6,10 @@ from typing import cast
 
 import click
 
-from weave.api.check import finding_to_json
-from weave.api.sites import LAN_DNS_PORT, NO_PROXY, BackendState, ProxyReport, ProxyType, SitesReport
+from weave.api.diagnosis.check import finding_to_json
 from weave.api.text.check import format_finding
 from weave.api.text.formatting import align_columns
+from weave.api.traffic.sites import LAN_DNS_PORT, NO_PROXY, BackendState, ProxyReport, ProxyType, SitesReport
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.cli.duration_type import Duration
 from weave.diagnosis.findings.sites import listed_site_findings

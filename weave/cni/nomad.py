@@ -6,7 +6,7 @@ Nomad allows any text as a job ID or group name. Such text never fails an attach
 import re
 from collections.abc import Mapping
 
-from weave.model.labels import DEFAULT_NAMESPACE, NOMAD_GROUP, NOMAD_JOB, NOMAD_NAMESPACE, is_label_value
+from weave.model.containers.labels import DEFAULT_NAMESPACE, NOMAD_GROUP, NOMAD_JOB, NOMAD_NAMESPACE, is_label_value
 
 _LABEL_BY_ARG = {"NOMAD_NAMESPACE": NOMAD_NAMESPACE, "NOMAD_JOB_ID": NOMAD_JOB, "NOMAD_GROUP_NAME": NOMAD_GROUP}
 _CHILD_JOB_SUFFIX = re.compile(r"/(periodic|dispatch)-[^/]*")

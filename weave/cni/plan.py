@@ -16,7 +16,7 @@ from weave.cni.reading import invalid_config_error
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultRoute, has_default_route
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface
-from weave.model.labels import POD_NAME, POD_NAMESPACE, POD_UID
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE, POD_UID
 
 POD_LABELS = {"K8S_POD_NAMESPACE": POD_NAMESPACE, "K8S_POD_NAME": POD_NAME, "K8S_POD_UID": POD_UID}
 

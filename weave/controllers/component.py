@@ -16,13 +16,13 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.site_proxies import LocalProxy
+from weave.api.diagnosis.virtual_servers import VirtualServer
+from weave.api.monitoring.samples import Metric, Sample, SampleKind
 from weave.api.report import EndpointReport, FeatureRows
-from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.server.operations import Operation
-from weave.api.services import ServicePort
-from weave.api.site_proxies import LocalProxy
-from weave.api.virtual_servers import VirtualServer
+from weave.api.traffic.services import ServicePort
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.reasons import Refusal, RefusalReason

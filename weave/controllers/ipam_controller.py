@@ -6,8 +6,8 @@ from functools import partial
 from store import Store
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers import endpoints
-from weave.controllers.containers.remote_endpoints import Announced, announced_addresses
+from weave.controllers.containers.gossip import endpoints
+from weave.controllers.containers.gossip.remote_endpoints import Announced, announced_addresses
 from weave.controllers.peer_state import LocalPeerState, StateFileOrigin
 from weave.ipam.allocators import Allocators
 from weave.mesh import channels

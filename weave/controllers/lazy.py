@@ -16,7 +16,7 @@ import trio
 from weave.api.errors import RouterNotReady
 from weave.controllers.component import Component, ComponentRegistry, restore_component_states, start_component_tasks
 from weave.logs import fields
-from weave.system.imports import is_package_replaced
+from weave.system.daemon.imports import is_package_replaced
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.router")

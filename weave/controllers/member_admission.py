@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from weave.api import codes
-from weave.api.findings import THIS_HOST, Finding
+from weave.api.diagnosis.findings import THIS_HOST, Finding
 from weave.api.members import MAX_FILE_BYTES, MemberList, decode_members
 from weave.controllers.component import Component
 from weave.controllers.links.link_modes import ENCRYPTS_FOR_MEMBERS

@@ -13,20 +13,20 @@ import trio
 
 from weave import __version__
 from weave.config.settings import Settings
-from weave.controllers.containers import endpoints
+from weave.controllers.containers.gossip import endpoints
 from weave.controllers.links import multicast
 from weave.controllers.links.link_modes import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, ENCRYPTS_FOR_MEMBERS
 from weave.controllers.names.name_servers import ANSWERS_NAMES
 from weave.controllers.peer_state import LocalPeerState
-from weave.dns.entry import decode_name_entry
+from weave.dns.records.entry import decode_name_entry
 from weave.ipam.encoding.entries import decode_entry
 from weave.ipam.retention import peers_to_retain
 from weave.mesh import channels
 from weave.mesh.compatibility import CLUSTER_CAPABILITIES, LINK_CAPABILITIES
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
-from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS
+from weave.mesh.keys.identity import KeyVerifier
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.members.network_identity import AddressSpace
 from weave.mesh.peers import Decoder, LocalPeer, MeshConfig

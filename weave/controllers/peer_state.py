@@ -16,8 +16,8 @@ from weave.errors import LocalError
 from weave.logs import fields
 from weave.mesh.core import TABLES
 from weave.mesh.dialing.dial_address import normalize_address
-from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterStore
+from weave.mesh.keys.identity import Identity
 from weave.model.names import PeerName
 from weave.system.text_files import replace_file, sync_directory
 

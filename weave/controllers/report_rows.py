@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from weave.api.report import DnsRecordReport, EndpointReport
-from weave.controllers.containers.endpoints import endpoint_to_report
-from weave.dns.record_store import RecordStore
+from weave.controllers.containers.gossip.endpoints import endpoint_to_report
+from weave.dns.records.record_store import RecordStore
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 

@@ -20,22 +20,22 @@ from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.cni.server import CniPlugin
 from weave.controllers.cni.spool import CniDelSpool
 from weave.controllers.component import CheckInputs, Component, ComponentRegistry
-from weave.controllers.containers import endpoints
-from weave.controllers.containers.address_claims import AddressClaimController
-from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.admission import PolicyReadinessGate
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
-from weave.controllers.containers.leases import IpamLeases
+from weave.controllers.containers.gossip import endpoints
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker
+from weave.controllers.containers.gossip.selector_keys import SelectorKeyController
+from weave.controllers.containers.ips.address_claims import AddressClaimController
+from weave.controllers.containers.ips.addresses import AddressManager
+from weave.controllers.containers.ips.exposure import HostExposure
+from weave.controllers.containers.ips.leases import IpamLeases
+from weave.controllers.containers.ips.range_watch import RouteOverlapMonitor
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.containers.range_watch import RouteOverlapMonitor
 from weave.controllers.containers.records import attachment_copies
-from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.containers.selector_keys import SelectorKeyController
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.hosts.controller import HostController
 from weave.controllers.ipam_controller import IpamController
@@ -52,11 +52,11 @@ from weave.controllers.names import external_names
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.networks.controller import NetworkController
-from weave.controllers.networks.isolation import NetworkIsolation
-from weave.controllers.networks.lan_guard import LanGuard
+from weave.controllers.networks.firewall.isolation import NetworkIsolation
+from weave.controllers.networks.firewall.lan_guard import LanGuard
+from weave.controllers.networks.firewall.vip_gateways import VipGatewayController
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.siblings import SiblingSubnetController
-from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.controllers.peer_state import TARGETS_TABLE, LocalPeerState, StateFileOrigin, incarnation_store_write
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.presence.observations import ANNOUNCEMENTS, BOOT_FEATURE, Boot
@@ -65,14 +65,14 @@ from weave.controllers.report_rows import EndpointRowCache
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import InitialGossipSync
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.core import IpamCore
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.effects import IncarnationBumped, LocalEvent
-from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import InterClusterService
+from weave.mesh.keys.gate import AdmissionPolicy
 from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.model.addresses import IPAddress, IPInterface, parse_host_ip
 from weave.model.names import PeerName
@@ -83,7 +83,7 @@ from weave.net.sleeve.control.client import SleeveClient
 from weave.net.sleeve.io.tap import has_tap
 from weave.net.vxlan_probe.prober import VxlanProber
 from weave.nft.admission import has_policy_table
-from weave.system.boot_id import read_boot_id
+from weave.system.linux.boot_id import read_boot_id
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.clock import sleep_until_multiple_of
 from weave.controllers.rpc import Body, Handler, RpcChannel
 from weave.errors import EnvironmentFailure, WeaveError

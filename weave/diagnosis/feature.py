@@ -5,7 +5,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.errors import RouterNotReady
-from weave.api.flows import FlowQuery, FlowReport
+from weave.api.monitoring.flows import FlowQuery, FlowReport
 from weave.api.report import Report
 from weave.controllers.component import Feature, Stage
 from weave.controllers.lazy import LazyFeature

@@ -7,8 +7,8 @@ judged again on any machine, and the project's tests replay them (`weave.diagnos
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from weave.api.findings import Finding, NameLookup
-from weave.api.subjects import Directory
+from weave.api.diagnosis.findings import Finding, NameLookup
+from weave.api.diagnosis.subjects import Directory
 from weave.diagnosis.results import PathCheckResult
 from weave.model.addresses import IPAddress
 

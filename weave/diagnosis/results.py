@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from weave.api import codes
-from weave.api.check import (
+from weave.api.diagnosis.check import (
     CheckReport,
     FindingReport,
     HopKind,
@@ -14,9 +14,9 @@ from weave.api.check import (
     build_verdict,
     finding_to_json,
 )
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import OK, deciding_rule, is_broken, severity_of
-from weave.api.trace import DIRECTIONS, TraceReport, step_to_json
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import OK, deciding_rule, is_broken, severity_of
+from weave.api.diagnosis.trace import DIRECTIONS, TraceReport, step_to_json
 from weave.diagnosis.trace.endpoints import TraceEndpoint
 from weave.model.addresses import IPAddress
 

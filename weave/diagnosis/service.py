@@ -11,14 +11,14 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.check import CheckReport, pluralise
 from weave.api.control import SecondaryInterfaceAttachment
-from weave.api.findings import UNCLASSIFIED, Finding
+from weave.api.diagnosis.check import CheckReport, pluralise
+from weave.api.diagnosis.findings import UNCLASSIFIED, Finding
+from weave.api.diagnosis.subjects import Evaluation, build_directory
+from weave.api.diagnosis.trace import TraceReport
+from weave.api.monitoring.samples import Sample, SampleKind
 from weave.api.report import Report
-from weave.api.samples import Sample, SampleKind
-from weave.api.subjects import Evaluation, build_directory
 from weave.api.text.completion import reject_secondary_ips
-from weave.api.trace import TraceReport
 from weave.config.settings import Settings
 from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers.lifecycle import AttachmentManager
@@ -26,37 +26,37 @@ from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CAPTURE, CHECK, TRACE, Body, Handler
 from weave.defaults import NPC_SOCKET_NAME
-from weave.diagnosis.address_check import AddressChecker, Flows
 from weave.diagnosis.bundles import BundleCollector
-from weave.diagnosis.capture import CaptureServer
+from weave.diagnosis.checks.disk_check import check_container_disks
+from weave.diagnosis.checks.dns_intercept_check import DnsInterceptChecker
+from weave.diagnosis.checks.docker_resolver_check import DockerResolverChecker
+from weave.diagnosis.checks.guest_bridge_check import check_guest_bridges
+from weave.diagnosis.checks.host_check import HostChecker
+from weave.diagnosis.checks.network_check import NetworkChecker
+from weave.diagnosis.checks.policy_check import PolicyCoverageChecker
+from weave.diagnosis.checks.runtime_bridge_check import RuntimeBridgeChecker
+from weave.diagnosis.checks.site_probes import observe_proxy_vips, observe_sites
 from weave.diagnosis.collectors import CheckChannel, CollectorSupervisor
-from weave.diagnosis.connection_check import ConnectionChecker
-from weave.diagnosis.dependencies import DependencyChecker
-from weave.diagnosis.disk_check import check_container_disks
-from weave.diagnosis.dns_intercept_check import DnsInterceptChecker
-from weave.diagnosis.docker_resolver_check import DockerResolverChecker
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
 from weave.diagnosis.findings.sites import backend_findings, list_backends_by_site
-from weave.diagnosis.guest_bridge_check import check_guest_bridges
-from weave.diagnosis.host_check import HostChecker
 from weave.diagnosis.ingress.checker import IngressChecker
 from weave.diagnosis.ingress.ports import handle_connect_request
 from weave.diagnosis.judge.verdict import build_evaluation, build_report
 from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
-from weave.diagnosis.lan_check import LanPathChecker
-from weave.diagnosis.name_check import NameChecker
-from weave.diagnosis.network_check import NetworkChecker
 from weave.diagnosis.observations import IngressProbe, NetworkObservations, Observations, SiteObservations
-from weave.diagnosis.path_check import MAX_PROBES, PathChecker
-from weave.diagnosis.policy_check import PolicyCoverageChecker
-from weave.diagnosis.prober import ContainerProber
-from weave.diagnosis.query_check import QueryChecker
+from weave.diagnosis.paths.address_check import AddressChecker, Flows
+from weave.diagnosis.paths.capture import CaptureServer
+from weave.diagnosis.paths.connection_check import ConnectionChecker
+from weave.diagnosis.paths.dependencies import DependencyChecker
+from weave.diagnosis.paths.lan_check import LanPathChecker
+from weave.diagnosis.paths.name_check import NameChecker
+from weave.diagnosis.paths.path_check import MAX_PROBES, PathChecker
+from weave.diagnosis.paths.prober import ContainerProber
+from weave.diagnosis.paths.query_check import QueryChecker
+from weave.diagnosis.paths.startup_check import StartupChecker
 from weave.diagnosis.results import trace_to_json
-from weave.diagnosis.runtime_bridge_check import RuntimeBridgeChecker
-from weave.diagnosis.site_probes import observe_proxy_vips, observe_sites
-from weave.diagnosis.startup_check import StartupChecker
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
@@ -68,7 +68,7 @@ from weave.errors import LocalError
 from weave.features.flows.probes import ProbeLog
 from weave.mesh.service import MeshService
 from weave.model.addresses import split_destination
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.model.names import PeerName
 from weave.net.datapath import Datapath
 from weave.net.model import DIRECT_DEVICE, DatapathConfig

@@ -7,8 +7,9 @@ The IPs of endpoints and DNS records stay strings, because parsing thousands of 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.api.check import parse_finding
-from weave.api.findings import Finding
+from weave.api.diagnosis.check import parse_finding
+from weave.api.diagnosis.findings import Finding
+from weave.api.monitoring.workloads import compose_workload_of
 from weave.api.nicknames import list_configured_nicknames, list_unique_nicknames
 from weave.api.presence import HostState, state_of
 from weave.api.report import (
@@ -25,7 +26,6 @@ from weave.api.report import (
     Report,
 )
 from weave.api.text.hosts import EXPOSE
-from weave.api.workloads import compose_workload_of
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, ip_network, parse_host_ip
 from weave.model.connection_failures import ConnectionFailure
 from weave.model.names import PeerName

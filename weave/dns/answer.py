@@ -13,11 +13,11 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from weave.dns import rtypes
-from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
 from weave.dns.labels import Labels, find_zone, reverse_name_to_subnet
 from weave.dns.message import Query
-from weave.dns.own_domains import ZoneUpstreams
-from weave.dns.record_store import RecordStore, ResolvedAddress, address_result, override_addresses
+from weave.dns.records.finding import FOREIGN, LookupOutcome, LookupResult
+from weave.dns.records.own_domains import ZoneUpstreams
+from weave.dns.records.record_store import RecordStore, ResolvedAddress, address_result, override_addresses
 from weave.model.addresses import IPAddress
 from weave.model.networks import COMMON
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from weave.dns.limits import MAX_RESOLVED_IPS
-from weave.model.domain_names import merge_names
+from weave.model.dns.domain_names import merge_names
 
 
 class ResolvedIp(NamedTuple):

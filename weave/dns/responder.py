@@ -13,9 +13,9 @@ from functools import partial
 from itertools import chain, cycle
 
 from weave.dns import rtypes
-from weave.dns.alias import CnameQuery
 from weave.dns.answer import PODMAN_DOMAIN, ContainerView, ServerView, answer_query
-from weave.dns.finding import LookupOutcome, LookupResult
+from weave.dns.forwarder.alias import CnameQuery
+from weave.dns.forwarder.relay import adapt_public_reply
 from weave.dns.labels import find_zone, labels_to_wire
 from weave.dns.limits import (
     MAX_ALIASES,
@@ -39,9 +39,9 @@ from weave.dns.message import (
     encode_reply,
     parse_query,
 )
-from weave.dns.own_domains import ZoneUpstreams
-from weave.dns.record_store import RecordStore
-from weave.dns.relay import adapt_public_reply
+from weave.dns.records.finding import LookupOutcome, LookupResult
+from weave.dns.records.own_domains import ZoneUpstreams
+from weave.dns.records.record_store import RecordStore
 from weave.dns.reply_cache import FORWARDED, Kind, NativeReplyCache
 from weave.model.addresses import IPNetwork, ip_address, ip_network
 

@@ -15,17 +15,17 @@ from random import Random, SystemRandom
 
 import trio
 
+from weave.dns.forwarder.relay import build_servfail
+from weave.dns.forwarder.upstream import Forwarder
 from weave.dns.labels import Labels, is_valid_fqdn
 from weave.dns.limits import MAX_FORWARDED
-from weave.dns.listen_address import DnsListener, ListenSockets
-from weave.dns.own_domains import ZoneUpstreams
-from weave.dns.record_store import RecordStore
-from weave.dns.relay import build_servfail
+from weave.dns.records.own_domains import ZoneUpstreams
+from weave.dns.records.record_store import RecordStore
 from weave.dns.reply_cache import NativeReplyCache
 from weave.dns.responder import ForwardedQuery, Responder
-from weave.dns.tcp import TcpListener
-from weave.dns.udp import SendReply, UdpListener
-from weave.dns.upstream import Forwarder
+from weave.dns.transport.listen_address import DnsListener, ListenSockets
+from weave.dns.transport.tcp import TcpListener
+from weave.dns.transport.udp import SendReply, UdpListener
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPNetwork
 

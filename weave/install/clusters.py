@@ -14,7 +14,7 @@ from weave.install import joining, validation
 from weave.install.layout import render_password_file
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.handshake.reasons import HandshakeRefused, Refusal, RefusalReason
-from weave.mesh.invitations import JOINING_PEER, JoinSettings
+from weave.mesh.keys.invitations import JOINING_PEER, JoinSettings
 from weave.model.addresses import IPNetwork, parse_network
 from weave.model.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster, check_cluster_name
 from weave.system.text_files import replace_file

@@ -16,7 +16,7 @@ from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
 from weave.mesh.dialing.dial_address import normalize_address, split_address
 
 if TYPE_CHECKING:
-    from weave.mesh.invitations import JoinSettings
+    from weave.mesh.keys.invitations import JoinSettings
 
 PEERS = "WEAVE_PEERS"
 OPTIONS = "WEAVE_OPTIONS"

@@ -40,7 +40,7 @@ from weave.system import router_command as starting
 from weave.system.text_files import TextEncodingError, decode_text, read_file, replace_file
 
 if TYPE_CHECKING:
-    from weave.mesh.invitations import JoinSettings
+    from weave.mesh.keys.invitations import JoinSettings
 
 SOURCE = Path(__file__).parent / "systemd"
 MAX_OPTIONS_BYTES = 1 << 20

@@ -1,6 +1,6 @@
 """Fetch the settings for joining a mesh from one of its routers, with an invitation token.
 
-Both hosts prove in the handshake that they know the token (`weave.mesh.invitations`). A host without the token cannot
+Both hosts prove in the handshake that they know the token (`weave.mesh.keys.invitations`). A host without the token cannot
 supply settings, and learns nothing that helps to guess the token.
 """
 
@@ -19,10 +19,17 @@ from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, Handshake
 from weave.mesh.handshake.hello import MAX_NICKNAME_CHARACTERS
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
-from weave.mesh.identity import SEED_BYTES, Identity
-from weave.mesh.invitations import JOIN_PREVIEW, JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
-from weave.mesh.link import ConnectionClosed, run_handshake
-from weave.mesh.sockets import connect
+from weave.mesh.keys.identity import SEED_BYTES, Identity
+from weave.mesh.keys.invitations import (
+    JOIN_PREVIEW,
+    JOINING_PEER,
+    MAX_SETTINGS_BYTES,
+    JoinSettings,
+    find_token,
+    token_psk,
+)
+from weave.mesh.transport.link import ConnectionClosed, run_handshake
+from weave.mesh.transport.sockets import connect
 from weave.model.addresses import join_host_port, parse_host_ip
 from weave.model.clusters import JOIN_VERSION
 from weave.wire import Plain

@@ -16,10 +16,11 @@ from weave.install.kernel import FILTER_HOOK, KernelOption, find_missing_options
 from weave.model.addresses import ip_address, ip_network
 from weave.net.crypt.capability import probe_kernel
 from weave.net.host.namespace import run_in_netns
-from weave.netlink import conntrack, policy_routing, sock_diag
+from weave.netlink import policy_routing, sock_diag
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.netlink.netfilter import conntrack
 from weave.nft.marks import CT_PROXIED
 from weave.nft.routing import STANDBY_QUEUE
 

@@ -16,7 +16,7 @@ from weave.config.settings import parse_settings, strip_password_argument
 from weave.errors import WeaveError
 from weave.install import environment, files
 from weave.install.founding import default_password_arguments
-from weave.system.procfs import read_process_file
+from weave.system.linux.procfs import read_process_file
 
 
 @dataclass(frozen=True, slots=True)

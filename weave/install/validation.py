@@ -16,7 +16,7 @@ from weave.net.model import DatapathConfig
 from weave.netlink.connection import Netlink
 
 if TYPE_CHECKING:
-    from weave.mesh.invitations import JoinSettings
+    from weave.mesh.keys.invitations import JoinSettings
 
 _FILE_OPTIONS = ("--password-file", "--accept-password-file", "--ui-token-file", "--bgp")
 """The options that name files. The files of a machine image are not at these paths."""

@@ -18,7 +18,7 @@ from weave.errors import LocalError
 from weave.kube.node.files import read_file
 from weave.kube.node.options import NodeOptions, parse_options
 from weave.kube.node.sysctls import make_sysctls_writable
-from weave.system import process
+from weave.system.daemon import process
 
 USER_AGENT = f"weave-kube/{__version__}"
 
@@ -82,7 +82,7 @@ def _block_new_pods(options: NodeOptions) -> None:
     that table blocks new pods and the configuration stays. A configuration that an operator edited also stays; the
     router then rejects new pods (`--expect-npc`).
     """
-    from weave.kube.node.cni_install import CniPaths, remove_configuration
+    from weave.kube.node.cni.cni_install import CniPaths, remove_configuration
     from weave.nft.admission import has_policy_admission_table
 
     if options.expects_npc and not has_policy_admission_table():
@@ -93,7 +93,7 @@ async def _register_node(options: NodeOptions, environment: Mapping[str, str]) -
     """Register this node in the cluster, and return the peers that seed the IPAM ring; empty after a stop signal."""
     from weave.kube.client import open_client
     from weave.kube.config import discover_config
-    from weave.kube.node.registration import register_node
+    from weave.kube.node.record.registration import register_node
 
     seed: tuple[str, ...] = ()
     config = discover_config(os.environ, options.kubeconfig)

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from weave.errors import EnvironmentFailure
 from weave.lab.programs import add_sbin_to_path, require_programs
-from weave.system import pidfd
+from weave.system.linux import pidfd
 
 STOP_TIMEOUT_S = 10.0
 UNPRIVILEGED = (

@@ -1,7 +1,7 @@
 """Sends heartbeats to the neighbours round-robin, and processes received heartbeats.
 
 A heartbeat carries the root hashes of all gossip channels, for anti-entropy. Heartbeats need not detect dead hosts,
-because TCP keep-alive does that (`weave.mesh.link`). So each round goes only to a few neighbours, and idle traffic
+because TCP keep-alive does that (`weave.mesh.transport.link`). So each round goes only to a few neighbours, and idle traffic
 barely grows with the number of neighbours. New connections with no measured RTT get heartbeats first.
 
 A peer with many neighbours skips those that are in sync, as in the Trickle algorithm (RFC 6206). Every

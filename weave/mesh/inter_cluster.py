@@ -17,8 +17,8 @@ from weave.mesh import channels, limits
 from weave.mesh.core import MeshCore
 from weave.mesh.gossip import rows
 from weave.mesh.handshake.exchange import Handshake
-from weave.mesh.link import ConnectionTransport
 from weave.mesh.service import MeshService
+from weave.mesh.transport.link import ConnectionTransport
 
 REGISTRY_CHANNEL = "clusters"
 EXPORTS_CHANNEL = "exports"

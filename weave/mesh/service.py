@@ -41,17 +41,17 @@ from weave.mesh.effects import (
     SendOnConnection,
     UnknownSelfOriginatedEntries,
 )
-from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, HandshakeResult, Hello
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
-from weave.mesh.identity import Identity
-from weave.mesh.invitations import InvitationStore
-from weave.mesh.link import HANDSHAKE_DEADLINE_S, ConnectionClosed, ConnectionTransport, run_handshake
+from weave.mesh.keys.gate import AdmissionPolicy
+from weave.mesh.keys.identity import Identity
+from weave.mesh.keys.invitations import InvitationStore
 from weave.mesh.messages import Message
 from weave.mesh.peers import RemotePeer
-from weave.mesh.sockets import connect, open_listeners, remote_address, remote_host
+from weave.mesh.transport.link import HANDSHAKE_DEADLINE_S, ConnectionClosed, ConnectionTransport, run_handshake
+from weave.mesh.transport.sockets import connect, open_listeners, remote_address, remote_host
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.connection_failures import ConnectionFailure, FailureCode
 from weave.model.names import PeerName

@@ -3,9 +3,8 @@
 from collections import Counter
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.mesh import limits
-from weave.mesh.clones import CloneTracker
 from weave.mesh.connections import Connections
 from weave.mesh.dialing.attempts import DialTargetView
 from weave.mesh.dialing.dial_address import host_of
@@ -14,6 +13,7 @@ from weave.mesh.gossip.channel import live_keys
 from weave.mesh.gossip.entries import INCARNATION_SHIFT, ChannelChange
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
+from weave.mesh.keys.clones import CloneTracker
 from weave.mesh.peers import LocalPeer
 from weave.mesh.routing.network import MeshTopologyView
 from weave.mesh.views import BroadcastRoute, ChannelView, ConnectionView, PeerView, UnicastRoute

@@ -1,7 +1,7 @@
 """Peer names: 48 bits, written like a MAC address.
 
 A name is used for display and sorting. A peer's identity is its public key, from which the name is derived
-(`weave.mesh.identity`).
+(`weave.mesh.keys.identity`).
 """
 
 import re

@@ -55,7 +55,7 @@ from weave.netlink.listener import (
     listen,
 )
 from weave.nft.kernel import Nftables
-from weave.system.sockets import set_buffer_size
+from weave.system.linux.sockets import set_buffer_size
 from weave.ticks import TICK_S
 
 log = logging.getLogger("weave.net")

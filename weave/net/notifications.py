@@ -24,7 +24,7 @@ from weave.netlink.constants import (
     RTM_NEWLINK,
 )
 from weave.netlink.messages import ADDRESS, LINK
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NF_INET_FORWARD,
     NF_INET_LOCAL_IN,
     NFT_MSG_DELRULE,

@@ -21,7 +21,7 @@ from weave.netlink.constants import (
     RTM_NEWROUTE,
     SOL_NETLINK,
 )
-from weave.system.sockets import (
+from weave.system.linux.sockets import (
     JUMP_IF_EQUAL,
     JUMP_IF_SET,
     LOAD_BYTE,

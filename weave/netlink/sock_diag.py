@@ -7,8 +7,8 @@ from typing import NamedTuple
 from weave.model.addresses import IPAddress, ip_address, unmap_ipv4
 from weave.model.protocols import IPPROTO_TCP
 from weave.netlink.codec import Message, read_attributes, read_fixed_header, read_u32
-from weave.netlink.conntrack import SOCK_DESTROY
 from weave.netlink.constants import AF_INET
+from weave.netlink.netfilter.conntrack import SOCK_DESTROY
 
 SOCK_DIAG_BY_FAMILY = 20
 INET_DIAG_INFO = 2

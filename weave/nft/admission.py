@@ -19,7 +19,14 @@ from weave.model.addresses import IPAddress
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NFPROTO_BRIDGE, NFPROTO_INET, NOT_FOUND, NftSetElement, get_element, get_table
+from weave.netlink.netfilter.nftables import (
+    NFPROTO_BRIDGE,
+    NFPROTO_INET,
+    NOT_FOUND,
+    NftSetElement,
+    get_element,
+    get_table,
+)
 from weave.nft.hooks import ADMISSION, POLICY
 
 SETS = {4: "admitted4", 6: "admitted6"}

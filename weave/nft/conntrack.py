@@ -16,7 +16,8 @@ import trio
 
 from weave.model.addresses import IPAddress
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import (
+from weave.netlink.constants import NETLINK_NETFILTER
+from weave.netlink.netfilter.conntrack import (
     NatEntry,
     delete_entry,
     dump_entries,
@@ -25,7 +26,6 @@ from weave.netlink.conntrack import (
     read_entry_count,
     read_packed_tuple_ips,
 )
-from weave.netlink.constants import NETLINK_NETFILTER
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.1

@@ -17,7 +17,7 @@ from weave.netlink.codec import KernelReply, Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES
 from weave.netlink.listener import ignore_changes_by, listen, receive_notifications
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NOT_FOUND,
     RuleInfo,
     dump_rules,
@@ -27,7 +27,7 @@ from weave.netlink.nftables import (
     read_rule,
     read_set_name,
 )
-from weave.netlink.set_elements import read_map_elements
+from weave.netlink.netfilter.set_elements import read_map_elements
 from weave.nft import runner as nft
 from weave.nft.hooks import TableName
 from weave.nft.presence import FAMILIES, has_table

@@ -22,7 +22,7 @@ from weave.hooks import Hook
 from weave.logs import fields
 from weave.netlink.codec import KernelReply, MalformedNetlink, Message
 from weave.netlink.connection import NetlinkFailure
-from weave.netlink.nftables import STALE, changed_tables_and_sets
+from weave.netlink.netfilter.nftables import STALE, changed_tables_and_sets
 from weave.nft.conntrack import ConntrackCleaner
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, host_nftables

@@ -6,7 +6,7 @@ from weave.errors import EnvironmentFailure
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NFPROTO_ARP,
     NFPROTO_BRIDGE,
     NFPROTO_INET,

@@ -1,4 +1,4 @@
-"""Run `nft`, to list and change tables. `weave.netlink.nftables` changes single elements faster.
+"""Run `nft`, to list and change tables. `weave.netlink.netfilter.nftables` changes single elements faster.
 
 Each change is one transaction. If the kernel rejects it, nothing changes.
 """

@@ -5,7 +5,7 @@ overlaps the resize repeats some elements and omits others, without NLM_F_DUMP_I
 """
 
 from weave.netlink.connection import Netlink
-from weave.netlink.set_elements import dump_elements, has_repeated_element
+from weave.netlink.netfilter.set_elements import dump_elements, has_repeated_element
 from weave.nft.hooks import TableName
 from weave.nft.presence import FAMILIES
 

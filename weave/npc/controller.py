@@ -24,7 +24,7 @@ from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import RateLimit, fields
 from weave.model.addresses import IPAddress
-from weave.model.withheld_labels import traefik_keys
+from weave.model.containers.withheld_labels import traefik_keys
 from weave.nft.runner import passes_dry_run
 from weave.npc.denials import DenialLog, DeniedAttempt
 from weave.npc.destination_watch import DestinationWatcher
@@ -44,8 +44,8 @@ from weave.npc.kernel.port_release import release_unrelated_ports
 from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
 from weave.npc.policy.domain_backends import find_domain_frontends
+from weave.npc.policy.evaluation.groups import collect_references
 from weave.npc.policy.fail_closed import FailClosedRewriter
-from weave.npc.policy.groups import collect_references
 from weave.npc.policy.model import ClusterSnapshot, Protocol
 from weave.npc.policy.origins import OriginMerger
 from weave.npc.policy.unknown_labels import UnknownLabelRewriter

@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 import trio
 
-from weave.api.destinations import ServiceFrontend
+from weave.api.diagnosis.destinations import ServiceFrontend
 from weave.errors import RemoteError, WeaveError
 from weave.logs import fields
 from weave.model.addresses import ip_address
-from weave.model.dns_reply import DnsResolution, is_learnable_address
+from weave.model.dns.dns_reply import DnsResolution, is_learnable_address
 from weave.npc.router_watch import RETRY_S, request_router_api
 
 log = logging.getLogger("weave.npc")

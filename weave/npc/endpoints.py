@@ -6,9 +6,9 @@ from functools import cached_property
 
 from weave.errors import RemoteError
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
-from weave.model.bridge_services import BridgeServices, bridge_services_from_json
-from weave.model.foreign_interfaces import ForeignInterface, foreign_interface_from_json
-from weave.model.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
+from weave.model.containers.bridge_services import BridgeServices, bridge_services_from_json
+from weave.model.containers.foreign_interfaces import ForeignInterface, foreign_interface_from_json
+from weave.model.containers.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, Labels, NamespacedName, RemoteClusterEndpoint
 
 HOST = "weave:expose"

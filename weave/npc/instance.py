@@ -19,7 +19,7 @@ from weave.api.client import Client
 from weave.defaults import NPC_UNIT
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.system.commands import run_program
-from weave.system.sockets import is_socket_listening
+from weave.system.linux.sockets import is_socket_listening
 
 TAKEOVER_TIMEOUT_S = 30.0
 LOCK_POLL_S = 0.02

@@ -31,12 +31,12 @@ from weave.npc.options import ControllerSettings, parse_options
 from weave.npc.placement import PodSource
 from weave.npc.source.store import PolicySource
 from weave.npc.wipe import remove_unused_controller, resume, wipe
-from weave.system import process
-from weave.system.heap import freeze_loaded_objects
-from weave.system.imports import is_package_replaced
+from weave.system.daemon import process
+from weave.system.daemon.heap import freeze_loaded_objects
+from weave.system.daemon.imports import is_package_replaced
+from weave.system.daemon.systemd import READY, STOPPING, notify, ping_watchdog
+from weave.system.linux.sockets import is_socket_listening
 from weave.system.router_command import start_advice
-from weave.system.sockets import is_socket_listening
-from weave.system.systemd import READY, STOPPING, notify, ping_watchdog
 
 log = logging.getLogger("weave.npc")
 

@@ -28,15 +28,12 @@ from hashlib import sha256
 
 from weave.api.text.ids import short_id
 from weave.model.addresses import IPAddress
-from weave.model.bridge_services import BridgeServices
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.bridge_services import BridgeServices
+from weave.model.containers.foreign_interfaces import ForeignInterface
+from weave.model.containers.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
+from weave.model.containers.policy_labels import has_policy_labels, override_labels
 from weave.model.internet import select_public_networks
-from weave.model.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
-from weave.model.policy_labels import has_policy_labels, override_labels
 from weave.npc.endpoints import ContainerKey, HostNetwork, MeshHost, NetworkEndpoint, subnets_of
-from weave.npc.policy.fields import MAX_NAME_CHARACTERS
-from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
-from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import (
     RUNTIME_ID_CHARACTERS,
     SERVICE_ACCOUNT_LABEL,
@@ -48,6 +45,9 @@ from weave.npc.policy.model import (
     Node,
     Pod,
 )
+from weave.npc.policy.parsing.fields import MAX_NAME_CHARACTERS
+from weave.npc.policy.parsing.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
+from weave.npc.policy.parsing.manifests import NAME_LABEL
 from weave.npc.ruleset.compiler import LocalPods
 
 NAMELESS = "nameless"

@@ -17,8 +17,8 @@ from typing import Literal
 
 import trio
 
-from weave.api.http1 import HttpResponse, encode_request, request_path
-from weave.api.http_client import fetch_response
+from weave.api.http.http1 import HttpResponse, encode_request, request_path
+from weave.api.http.http_client import fetch_response
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.hooks import Hook
 from weave.logs import fields

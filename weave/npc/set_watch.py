@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from weave.api.http1 import request_path
+from weave.api.http.http1 import request_path
 from weave.api.policy_set import PolicySetReport, ReplacementDecision
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields

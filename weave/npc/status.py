@@ -31,7 +31,7 @@ from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, 
 from weave.defaults import MAX_PORT
 from weave.errors import EnvironmentFailure, LocalError, RemoteError
 from weave.model.addresses import ip_address
-from weave.model.bridge_services import bridge_services_to_json
+from weave.model.containers.bridge_services import bridge_services_to_json
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
@@ -44,8 +44,7 @@ from weave.npc.explain.listing import build_listing
 from weave.npc.explain.named_peers import find_denied_named_clients
 from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
 from weave.npc.placement import PodSource
-from weave.npc.policy.label_policies import list_label_policies
-from weave.npc.policy.matching import ConnectionEndpoint, PolicyIndex
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PolicyIndex
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterSnapshot,
@@ -58,8 +57,9 @@ from weave.npc.policy.model import (
     Protocol,
     Tier,
 )
-from weave.npc.policy.objects import MESH_ADDRESS
-from weave.npc.policy.workloads import SERVICE_NAME_LABEL
+from weave.npc.policy.parsing.label_policies import list_label_policies
+from weave.npc.policy.parsing.objects import MESH_ADDRESS
+from weave.npc.policy.parsing.workloads import SERVICE_NAME_LABEL
 from weave.npc.ruleset.interpreter import NewConnectionPacket, SimulatedVerdict, simulate_packet
 from weave.npc.source.missed_changes import select_affected_containers
 from weave.wire import expect_map

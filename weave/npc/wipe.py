@@ -15,7 +15,7 @@ from weave.npc.options import ControllerSettings
 from weave.npc.router_watch import set_router_flag
 from weave.npc.ruleset.nft_text import render_table_deletion
 from weave.system.commands import first_line, run_program
-from weave.system.sockets import is_socket_listening
+from weave.system.linux.sockets import is_socket_listening
 
 log = logging.getLogger("weave.npc")
 

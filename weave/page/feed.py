@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 
 import trio
 
-from weave.api.check import FindingReport
 from weave.api.codes import advised_router_option
-from weave.api.flows import FlowQuery, FlowReport, FlowsReport, quota_owner_of_flow
-from weave.api.workloads import workload_of_flow_endpoint
+from weave.api.diagnosis.check import FindingReport
+from weave.api.monitoring.flows import FlowQuery, FlowReport, FlowsReport, quota_owner_of_flow
+from weave.api.monitoring.workloads import workload_of_flow_endpoint
 from weave.config.advice import config_command_hint
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError

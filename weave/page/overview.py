@@ -7,14 +7,14 @@ of them has changed.
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+from weave.api.monitoring.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
 from weave.api.networks import NetworkReport
 from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import DnsRecordReport, EndpointReport, Report
-from weave.api.services import count_backends, describe_backends
 from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
-from weave.api.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
+from weave.api.traffic.services import count_backends, describe_backends
 from weave.model.addresses import IPNetwork, ip_interface, ip_network
-from weave.model.policy_labels import decode_policy_labels
+from weave.model.containers.policy_labels import decode_policy_labels
 
 MAX_ROWS = 5000
 """The maximum number of containers, and of DNS names, in the web UI."""
@@ -98,7 +98,7 @@ class OverviewRenderer:
 
 
 def _summarise_report(report: Report) -> Mapping[str, object]:
-    from weave.diagnosis.findings.mesh import unreachable_hosts  # loaded when the web UI is opened
+    from weave.diagnosis.findings.hosts.mesh import unreachable_hosts  # loaded when the web UI is opened
     from weave.diagnosis.status import parse_status
 
     nicknames = list_unique_nicknames(report)

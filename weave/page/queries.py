@@ -15,10 +15,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from weave.api.monitoring.workloads import endpoint_ips
 from weave.api.report import Report
 from weave.api.server.replies import error_response, exception_to_response, json_response
 from weave.api.text.hosts import EXPOSE
-from weave.api.workloads import endpoint_ips
 from weave.errors import LocalError, WeaveError
 from weave.logs import RateLimit
 from weave.page.source import PageSource

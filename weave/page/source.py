@@ -3,8 +3,8 @@
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from weave.api.check import CheckReport
-from weave.api.flows import FlowQuery, FlowsReport
+from weave.api.diagnosis.check import CheckReport
+from weave.api.monitoring.flows import FlowQuery, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.report import Report
 

@@ -1,7 +1,7 @@
 """`python -m weave.router`: the process that `weave router` and `weave launch` run."""
 
 try:
-    from weave.system import imports
+    from weave.system.daemon import imports
 
     imports.guard_imports()
     imports.defer_openssl_imports()

@@ -10,8 +10,8 @@ import trio
 
 from weave.api import codes
 from weave.api.control import Invitation
+from weave.api.diagnosis.subjects import Evaluation
 from weave.api.report import MODE_SLEEVE, Report
-from weave.api.subjects import Evaluation
 from weave.controllers.cni.server import CniServer
 from weave.controllers.component import (
     Component,
@@ -39,7 +39,7 @@ from weave.features.policy.policy_guard import feature as policy_guard
 from weave.features.policy.policy_rollback import feature as policy_rollback
 from weave.features.policy.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
-from weave.mesh.invitations import JOIN_PREVIEW, TOKEN_BYTES, make_token
+from weave.mesh.keys.invitations import JOIN_PREVIEW, TOKEN_BYTES, make_token
 from weave.mesh.limits import FLOOR_DELAY_S
 from weave.router.invitation import build_invitation, build_join_settings, public_join_settings
 from weave.router.metrics import datapath_metrics, mesh_metrics, sleeve_metrics

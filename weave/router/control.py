@@ -17,24 +17,24 @@ import trio
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses
 from weave.api.errors import Conflict, NotFound, RouterNotReady
+from weave.api.monitoring.samples import Metric
 from weave.api.presence import HostState
 from weave.api.report import EndpointReport, Report
-from weave.api.samples import Metric
 from weave.controllers.hosts.nicknames import match_for_removal
 from weave.controllers.peer_state import persist_dial_targets
 from weave.controllers.presence.limits import HOLD_S
 from weave.controllers.report_rows import EndpointHistory
 from weave.controllers.router_core import GENERATION_BITS
 from weave.defaults import EXTERN_OWNER_ID
-from weave.dns.upstream import read_host_resolvers
+from weave.dns.forwarder.upstream import read_host_resolvers
 from weave.ipam.encoding.entries import decode_ring_membership
 from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh import channels
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.limits import HOST_DEAD_AFTER_S
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_interface
-from weave.model.bridge_services import BridgeServices
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.bridge_services import BridgeServices
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.model.names import PeerName
 from weave.page import derive_token
 from weave.router.components import RouterComponents

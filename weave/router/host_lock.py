@@ -17,7 +17,7 @@ from struct import Struct
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, LocalError
 

@@ -13,7 +13,7 @@ from store import StoreError, open_store
 from weave.api.members import format_public_key
 from weave.controllers.peer_state import load_local_peer_state
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.mesh.identity import PublicIdentity
+from weave.mesh.keys.identity import PublicIdentity
 
 DATABASE = "weave.db"
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from weave.api.control import Invitation
 from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAULT_VXLAN_PORT
 from weave.config.settings import Settings
-from weave.mesh.invitations import VALID_S, JoinSettings, invitation_id_of, token_psk
+from weave.mesh.keys.invitations import VALID_S, JoinSettings, invitation_id_of, token_psk
 from weave.mesh.views import PeerView
 from weave.model.addresses import join_host_port
 

@@ -24,9 +24,10 @@ from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
 from weave.install.founding import with_default_password
 from weave.install.requirements import check_platform, check_sqlite_version
-from weave.system import heap, output, process
-from weave.system.resources import raise_descriptor_limit
-from weave.system.systemd import ping_watchdog
+from weave.system import output
+from weave.system.daemon import heap, process
+from weave.system.daemon.resources import raise_descriptor_limit
+from weave.system.daemon.systemd import ping_watchdog
 
 if TYPE_CHECKING:
     from weave.router.router import Router

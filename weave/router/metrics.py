@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from weave.api.samples import Sample, SampleKind
+from weave.api.monitoring.samples import Sample, SampleKind
 from weave.mesh.service import MeshService
 from weave.net.datapath import Datapath
 from weave.net.sleeve.control.client import SleeveClient

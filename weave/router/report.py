@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from weave.api.check import finding_to_json
-from weave.api.findings import Finding
+from weave.api.diagnosis.check import finding_to_json
+from weave.api.diagnosis.findings import Finding
 from weave.api.report import (
     MODE_NONE,
     MODE_SLEEVE,
@@ -33,7 +33,7 @@ from weave.config.settings import Settings
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
 from weave.controllers.presence.view import Presence
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.server import DnsServer
 from weave.ipam.views import IpamView
 from weave.mesh.dialing.attempts import DialTargetView

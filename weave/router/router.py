@@ -53,13 +53,13 @@ from weave.router.http_servers import start_http_servers
 from weave.router.state_migration import migrate_state
 from weave.router.takeover import take_over_from_weave_net
 from weave.system.commands import run_program
-from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
+from weave.system.daemon.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
 from weave.traffic.egress.source_routing import sync_source_routing_rules
 from weave.traffic.external_ips.reply_routes import remove_reply_routes
 from weave.traffic.services.cleanup import remove_container_tables
 from weave.traffic.via.namespaces import delete_namespaces
-from weave.traffic.vip.lan import remove_leftover_vips
-from weave.traffic.vip.reverse_path import remove_rp_filter_rules
+from weave.traffic.vip.kernel.lan import remove_leftover_vips
+from weave.traffic.vip.kernel.reverse_path import remove_rp_filter_rules
 
 if TYPE_CHECKING:
     from weave.net.crypt.candidates import KernelCapabilities

@@ -11,7 +11,7 @@ from typing import cast
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.model.addresses import strip_zone_id
-from weave.model.labels import LABELS_UNKNOWN
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.wire import Plain, WireError, expect_list, expect_map, expect_str, pack, unpack
 
 _EXPOSED = "router.exposed"

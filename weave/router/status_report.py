@@ -3,7 +3,7 @@
 import trio
 
 from weave import __version__
-from weave.api.absence import defer_fix
+from weave.api.diagnosis.absence import defer_fix
 from weave.api.report import Report
 from weave.controllers.report_rows import DnsRecordRowCache
 from weave.controllers.router_core import RouterCore

@@ -9,7 +9,7 @@ from pathlib import Path
 from store import Store
 from weave.config.options import DEFAULT_STATE_DIR
 from weave.config.settings import Settings
-from weave.kube.node.weave_net_cni import BIN_DIR, CONF_DIR, is_plugin_link, remove_cni_files
+from weave.kube.node.cni.weave_net_cni import BIN_DIR, CONF_DIR, is_plugin_link, remove_cni_files
 from weave.net.weave_net.detection import read_leftovers
 
 

@@ -17,7 +17,7 @@ from weave.netlink.connection import Netlink
 from weave.nft.hooks import HOST_PORTS, VIP_DNAT
 from weave.nft.runner import remove
 from weave.router.host_lock import host_lock
-from weave.traffic.vip.lan import end_vip_lease
+from weave.traffic.vip.kernel.lan import end_vip_lease
 
 
 async def uninstall() -> None:

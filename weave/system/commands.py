@@ -11,7 +11,7 @@ from subprocess import CompletedProcess
 import trio
 
 from weave.errors import EnvironmentFailure
-from weave.system.resources import restore_descriptor_limit
+from weave.system.daemon.resources import restore_descriptor_limit
 
 PROGRAM_DEADLINE_S = 10.0
 """The timeout of an external command. One run of `nft` normally takes 20 ms."""

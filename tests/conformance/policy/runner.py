@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from tests.conformance.policy.case import Case, Probe, World, apply, expected
 from tests.conformance.policy.naive import allows
 from weave.model.addresses import IPAddress
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Pod, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset

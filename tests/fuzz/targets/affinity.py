@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from weave.traffic.vip.affinity import AffinityEntry, decode_affinity, encode_affinity
+from weave.traffic.vip.connections.affinity import AffinityEntry, decode_affinity, encode_affinity
 from weave.wire import WireError
 
 

@@ -7,7 +7,7 @@ steps of a size the next byte says; allowed: an answer, waiting, or `RemoteError
 
 from tests.unit.api.fake import OPERATIONS
 from weave.api.address_request import format_address_request, parse_address_request
-from weave.api.http1 import ResponseReader
+from weave.api.http.http1 import ResponseReader
 from weave.api.server.arguments import FORM, JSON, decode_path_parameters, read_arguments
 from weave.api.server.operations import ArgumentType
 from weave.errors import LocalError, RemoteError

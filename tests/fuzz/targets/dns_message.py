@@ -10,10 +10,10 @@ from ipaddress import ip_address, ip_network
 import dns.exception
 import dns.message
 
+from weave.dns.forwarder.relay import BadReply, build_client_reply, build_upstream_query, is_reply_to, parse_reply
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_TCP_BYTES
 from weave.dns.message import RCODE, TC, parse_query
-from weave.dns.record_store import RecordStore
-from weave.dns.relay import BadReply, build_client_reply, build_upstream_query, is_reply_to, parse_reply
+from weave.dns.records.record_store import RecordStore
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.rtypes import SERVFAIL
 from weave.model.names import PeerName

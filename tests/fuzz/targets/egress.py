@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from weave.api.egress import parse_egress_rule
+from weave.api.traffic.egress import parse_egress_rule
 from weave.controllers.lww import VersionedValue
 from weave.model.addresses import parse_address
 from weave.traffic.egress.gossip import decode_rule, encode_rule, parse_via_rules

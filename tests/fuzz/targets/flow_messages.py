@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from weave.api.flows import FlowQuery, merge_flows
+from weave.api.monitoring.flows import FlowQuery, merge_flows
 from weave.api.text.flows import render_flows
 from weave.features.flows.messages import (
     QUERY,

@@ -4,8 +4,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from weave.model.protocols import IPPROTO_UDP
-from weave.netlink.conntrack import NatEntry, create_entry
-from weave.traffic.vip.nat_entries import decode_entries, encode_entries
+from weave.netlink.netfilter.conntrack import NatEntry, create_entry
+from weave.traffic.vip.connections.nat_entries import decode_entries, encode_entries
 from weave.wire import WireError
 
 CLIENT, VIP, BACKEND = map(ip_address, ("192.0.2.90", "192.0.2.50", "10.32.0.2"))

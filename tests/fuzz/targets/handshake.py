@@ -7,7 +7,7 @@ rest replaces the recording from there on. Allowed: `HandshakeRefused`, waiting,
 import hashlib
 
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, Hello
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 
 IDENTITIES = {True: Identity.from_seed(b"a" * 32), False: Identity.from_seed(b"b" * 32)}
 PSK = hashlib.sha256(b"secret").digest()

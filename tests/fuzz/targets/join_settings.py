@@ -5,7 +5,7 @@ Allowed: `WireError`, or settings that fit into the host's files as they are.
 
 from weave.defaults import SHARED_OPTIONS
 from weave.install.environment import OPTIONS, PEERS, add_peers, apply_join_settings, read_variable
-from weave.mesh.invitations import JoinSettings, find_token
+from weave.mesh.keys.invitations import JoinSettings, find_token
 from weave.wire import WireError, pack
 
 

@@ -12,7 +12,8 @@ from random import Random
 from weave.errors import LocalError, RemoteError
 from weave.kube.client import LineSplitter
 from weave.kube.config import parse_kubeconfig
-from weave.kube.node.membership import (
+from weave.kube.node.nodes import choose_peers, read_node
+from weave.kube.node.record.membership import (
     add_member,
     claim_member_takeover,
     create_record,
@@ -20,8 +21,7 @@ from weave.kube.node.membership import (
     encode_record,
     finalize_ipam_seed,
 )
-from weave.kube.node.nodes import choose_peers, read_node
-from weave.kube.node.state_file import decode_membership
+from weave.kube.node.record.state_file import decode_membership
 from weave.kube.reflector import Reflector
 
 LINE, PAGE, NODE, RECORD, NOTE, KUBECONFIG = range(6)

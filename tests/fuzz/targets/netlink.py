@@ -6,9 +6,11 @@ last two: an error, the end of a dump. Allowed: a value, or `MalformedNetlink`.
 
 from ipaddress import ip_address, ip_network
 
-from weave.netlink import codec, generic, ipset, messages, replies, wireguard, xfrm
+from weave.netlink import codec, generic, messages, replies
 from weave.netlink import constants as nl
 from weave.netlink.codec import KernelReply, MalformedNetlink
+from weave.netlink.netfilter import ipset
+from weave.netlink.tunnels import wireguard, xfrm
 
 READERS = (
     replies.read_link,

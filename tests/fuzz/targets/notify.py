@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import h11
 
-from weave.api.findings import Scope, Subject
-from weave.api.notify import ReceiverFormat
+from weave.api.diagnosis.findings import Scope, Subject
+from weave.api.monitoring.notify import ReceiverFormat
 from weave.controllers.lww import VersionedValue
 from weave.errors import LocalError
 from weave.features.notify import gossip

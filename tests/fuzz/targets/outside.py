@@ -4,9 +4,9 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from weave.net.arp_ndp import decode_packet, encode_query, encode_reply
-from weave.traffic.vip.election import VipClaim
+from weave.traffic.vip.core.election import VipClaim
+from weave.traffic.vip.core.reasons import IneligibilityCode, IneligibilityReason
 from weave.traffic.vip.gossip import HOST_ENTRY, HostGossipEntry, decode_claim, decode_vip, encode_claim
-from weave.traffic.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.wire import WireError
 
 KEY = ip_address("192.168.1.50").packed

@@ -6,8 +6,8 @@ with cyclic YAML references are read like others. Every parsed object can be ser
 
 import json
 
-from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.manifests import parse_manifest
+from weave.npc.policy.parsing.fields import ManifestError
+from weave.npc.policy.parsing.manifests import parse_manifest
 from weave.npc.source.files import read_objects
 
 MUTATIONS = 300

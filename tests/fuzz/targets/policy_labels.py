@@ -1,9 +1,9 @@
 """The text of a policy label. Allowed: a policy that isolates its container, with printable problems."""
 
-from weave.model.labels import COMPOSE_PROJECT, check_labels
-from weave.model.policy_labels import POLICY_LABELS, encode_policy_labels
-from weave.npc.policy.label_policies import SUBJECT_LABEL, parse_label_policy
+from weave.model.containers.labels import COMPOSE_PROJECT, check_labels
+from weave.model.containers.policy_labels import POLICY_LABELS, encode_policy_labels
 from weave.npc.policy.model import LocalNetworks, Pod
+from weave.npc.policy.parsing.label_policies import SUBJECT_LABEL, parse_label_policy
 
 
 def target(data: bytes) -> None:

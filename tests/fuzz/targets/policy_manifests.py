@@ -9,12 +9,12 @@ import json
 from ipaddress import ip_address
 
 from tests.conformance.policy.runner import connect
-from weave.model.labels import is_label_value
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PolicyIndex
+from weave.model.containers.labels import is_label_value
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import ClusterPolicy, NetworkPolicy, Pod, Protocol, TranslatedCiliumPolicy
+from weave.npc.policy.parsing.fields import ManifestError
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.selectors import format_selector
 
 MUTATIONS = 1500

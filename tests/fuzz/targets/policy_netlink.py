@@ -8,14 +8,14 @@ import json
 
 from weave.errors import RemoteError
 from weave.netlink.codec import MalformedNetlink, Message, attribute, encode_message, split_datagram
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NFPROTO_BRIDGE,
     NftSetElement,
     changed_table_name,
     element_transaction,
     read_table_fingerprint,
 )
-from weave.netlink.packet_log import PAYLOAD, PREFIX, ULOG_PACKET
+from weave.netlink.netfilter.packet_log import PAYLOAD, PREFIX, ULOG_PACKET
 from weave.npc.endpoints import parse_router_endpoints
 from weave.npc.kernel.reports import parse_denied_packets
 

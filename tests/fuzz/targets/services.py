@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from weave.api.services import parse_service_label
+from weave.api.traffic.services import parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.model.addresses import parse_address, parse_ip_interface
 from weave.traffic.services.gossip import (

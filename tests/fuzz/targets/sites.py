@@ -4,16 +4,16 @@ import json
 from contextlib import suppress
 from dataclasses import replace
 
-from weave.api.sites import ProxyType
+from weave.api.traffic.sites import ProxyType
 from weave.controllers.lww import VersionedValue
 from weave.model.addresses import parse_ip_interface
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
-from weave.traffic.sites.documents import render_caddyfile, render_traefik
 from weave.traffic.sites.gossip import CONTAINERS, SETTINGS, SettingKind, SiteContainer
-from weave.traffic.sites.report import list_sites
+from weave.traffic.sites.proxies.documents import render_caddyfile, render_traefik
+from weave.traffic.sites.routing.table import build_table
 from weave.traffic.sites.state import Member, ServingHosts, SiteSettings
-from weave.traffic.sites.table import build_table
+from weave.traffic.sites.status.report import list_sites
 from weave.wire import WireError
 
 PEER = PeerName("02:00:00:00:00:01")

@@ -3,8 +3,8 @@
 from contextlib import suppress
 from ipaddress import ip_address
 
-from weave.api.findings import Finding
-from weave.api.trace import render_trace, step_to_json
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.trace import render_trace, step_to_json
 from weave.diagnosis.ingress.messages import decode_ingress_probes, decode_scope, encode_ingress_probes, encode_scope
 from weave.diagnosis.observations import IngressProbe
 from weave.diagnosis.trace.messages import TRACE_REQUEST, TraceRequest, decode_steps, encode_steps

@@ -32,8 +32,8 @@ from weave.api.report import MODE_NONE, MODE_VXLAN
 from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab.names import SWITCH, namespace
 from weave.net.naming import host_veth_name
-from weave.system import bpf
 from weave.system.checksum import checksum
+from weave.system.linux import bpf
 
 pytestmark = [*LAB, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
 HOSTS = {"client": "h1", "near": "h1", "far": "h2"}

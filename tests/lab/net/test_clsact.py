@@ -16,7 +16,7 @@ from weave.net.host import namespace as namespaces
 from weave.netlink import iproute, qdiscs
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink
-from weave.system import bpf
+from weave.system.linux import bpf
 
 pytestmark = [*LAB, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
 RETURN_NEXT = bytes.fromhex("b7000000ffffffff 9500000000000000")

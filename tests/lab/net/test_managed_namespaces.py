@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from weave.api.control import ContainerAttachment
-from weave.api.services import ServicePort
+from weave.api.traffic.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
 from weave.errors import LocalError
 from weave.model.addresses import IPInterface, ip_network, parse_ip_interface

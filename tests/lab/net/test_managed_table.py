@@ -10,7 +10,7 @@ import trio
 from tests.lab.net.hosts import LAB, Place, eventually, underlay
 from weave.errors import EnvironmentFailure
 from weave.net.host.namespace import run_in_netns
-from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
+from weave.netlink.netfilter.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ManagedTable

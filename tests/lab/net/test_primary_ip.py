@@ -13,9 +13,9 @@ import trio
 
 from tests.lab.addresses import wait_for_ipv6_addresses
 from weave.api.control import ContainerAttachment
-from weave.api.services import ServicePort
+from weave.api.traffic.services import ServicePort
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
 from weave.net.host.namespace import run_in_netns
 from weave.nft.hooks import PRIMARY_IP

@@ -19,7 +19,7 @@ from weave.controllers.dns.dns_intercept import InterceptedNamespace, open_dns_n
 from weave.controllers.dns.dns_process_client import DnsProcessFiles, end_dns_process
 from weave.controllers.dns.dns_supervisor import DnsProcessSupervisor
 from weave.dns.answer import ContainerView
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.rtypes import SERVFAIL
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
@@ -27,8 +27,8 @@ from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import set_link_up
 from weave.nft.routing import STANDBY_QUEUE
-from weave.runtimes.docker.names import RESOLVER
-from weave.system.sockets import set_buffer_size
+from weave.runtimes.docker.dns.names import RESOLVER
+from weave.system.linux.sockets import set_buffer_size
 
 from .hosts import LAB
 

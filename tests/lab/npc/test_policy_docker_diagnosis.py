@@ -15,7 +15,7 @@ from tests.lab.dockerd import VERSIONS
 from tests.lab.npc.docker_site import HOST, LAN, NAMES, POLICIES, PUBLISHED, Site, open_site, published
 from tests.lab.policy import from_app, policy
 from tests.lab.world import LAB
-from weave.api.flows import FlowEndpointReport
+from weave.api.monitoring.flows import FlowEndpointReport
 from weave.lab import kernel
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl")]

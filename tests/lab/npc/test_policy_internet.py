@@ -20,7 +20,7 @@ from tests.lab.world import LAB, TRUSTED
 from weave.lab import kernel
 from weave.lab.names import namespace, underlay_address
 from weave.model.addresses import join_host_port
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(600)]
 RANGES = "--ipalloc-range=11.32.0.0/12,2a00:32::/64"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.lab.dockerd import IMAGE, VERSIONS, DockerHosts, docker_hosts
 from tests.lab.world import LAB
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker")]
 FETCH = "busybox timeout 1 wget -qO-"

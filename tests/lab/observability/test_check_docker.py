@@ -11,7 +11,7 @@ from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
 from tests.lab.world import LAB
 from weave.features.flows.history_file import history_path
 from weave.lab import kernel
-from weave.runtimes.docker.desired_state import MIN_SERVER_RUN_S
+from weave.runtimes.docker.containers.desired_state import MIN_SERVER_RUN_S
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker")]
 DEADLINE_S = 120.0

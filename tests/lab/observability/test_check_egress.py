@@ -11,7 +11,7 @@ import pytest
 
 from tests.lab.world import LAB, TRUSTED, World, world
 from weave.lab.names import SWITCH, underlay_address
-from weave.nft.egress_probes import DESTINATIONS, LAN_PORT
+from weave.nft.rules.egress_probes import DESTINATIONS, LAN_PORT
 
 pytestmark = LAB
 EGRESS_IP, EGRESS_IPV6, UPSTREAM = str(underlay_address(60)), "2001:db8::60", str(underlay_address(252))

@@ -10,7 +10,7 @@ import pytest
 
 from tests.lab.dockerd import IMAGE, Dockerd, docker_hosts
 from tests.lab.world import LAB
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd")]
 SERVER = ("sh", "-c", "mkdir -p /www && echo hello > /www/index.html && exec httpd -f -h /www")

@@ -25,7 +25,7 @@ from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.names import namespace
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 
 DOCUMENT = Path(__file__).parents[3] / "docs" / "runtimes.md"
 pytestmark = [*LAB, pytest.mark.needs("podman", "runc", "/usr/lib/cni/portmap")]

@@ -15,7 +15,7 @@ from tests.lab.world import LAB, TRUSTED, Box, world
 from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
-from weave.traffic.vip.lan import LEASE_ADDRESS
+from weave.traffic.vip.kernel.lan import LEASE_ADDRESS
 from weave.traffic.vip.limits import LEASE_S
 
 pytestmark = LAB

@@ -19,7 +19,7 @@ import weave
 from tests.lab.wan.network import HOSTS, Wan, script
 from tests.lab.wan.underlay import INTERNET_IP, SITE_PUBLIC_IPS, VPS_PUBLIC_IP
 from tests.lab.world import LAB
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.features.notify.sender import HOLD_S
 from weave.lab import probes
 

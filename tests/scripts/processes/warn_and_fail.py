@@ -4,7 +4,7 @@ import logging
 
 from weave import logs
 from weave.errors import LocalError
-from weave.system import process
+from weave.system.daemon import process
 
 
 def body():

@@ -17,7 +17,6 @@ from tests.programs import PROJECT
 from tests.unit.diagnosis.builders import check_report, finding, step
 from tests.unit.features.notify.router import FakeNotifyLoader
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
-from weave.api.check import CheckReport, PathCheckReport, ProbeResultReport, finding_to_json
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import (
     AttachSpec,
@@ -27,20 +26,21 @@ from weave.api.control import (
     Invitation,
     SecondaryInterfaceAttachment,
 )
-from weave.api.egress import EgressReport, EgressRule
+from weave.api.diagnosis.check import CheckReport, PathCheckReport, ProbeResultReport, finding_to_json
+from weave.api.diagnosis.findings import Finding, Severity
+from weave.api.diagnosis.trace import TraceReport, step_to_json
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
-from weave.api.findings import Finding, Severity
-from weave.api.flows import FlowQuery, FlowReport, FlowsReport
+from weave.api.monitoring.flows import FlowQuery, FlowReport, FlowsReport
+from weave.api.monitoring.samples import Metric, Sample, SampleKind
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
 from weave.api.replacements import Phase, ReplacementReport
 from weave.api.report import EndpointReport, Report
 from weave.api.revocation import RevocationReport
-from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, ServiceSpec
-from weave.api.sites import NO_SITES, PROVIDER_URL, ProxyReport, SitesReport
-from weave.api.trace import TraceReport, step_to_json
-from weave.api.vip import DrainReport, OpenConnectionCount
+from weave.api.traffic.egress import EgressReport, EgressRule
+from weave.api.traffic.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, ServiceSpec
+from weave.api.traffic.sites import NO_SITES, PROVIDER_URL, ProxyReport, SitesReport
+from weave.api.traffic.vip import DrainReport, OpenConnectionCount
 from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode_cni_config
 from weave.controllers.names import routes as name_routes
@@ -50,7 +50,7 @@ from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe, NetworkObservations, SiteObservations
 from weave.diagnosis.recording import observations_to_json
 from weave.errors import EnvironmentFailure, LocalError
-from weave.mesh.invitations import InvitationStore
+from weave.mesh.keys.invitations import InvitationStore
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.router.routes import all_operations
 from weave.runtimes.docker.replacement.state import Replacement

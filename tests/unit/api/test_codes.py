@@ -10,8 +10,8 @@ import pytest
 
 from tests.lab.observability import remedies
 from weave.api import codes
-from weave.api.findings import Failure, Finding, FindingType, Qualifier
-from weave.api.severity import RULES, default_severity
+from weave.api.diagnosis.findings import Failure, Finding, FindingType, Qualifier
+from weave.api.diagnosis.severity import RULES, default_severity
 from weave.config.options import argparse_actions_by_option
 
 ROOT = Path(__file__).parents[3]

@@ -6,7 +6,7 @@ import pytest
 
 from weave.api.members import Member, MemberList, decode_members, encode_members, format_public_key
 from weave.errors import RemoteError
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 
 NODE, OTHER = (Identity.from_seed(bytes([number]) * 32).public for number in (1, 2))
 NODE_IP, OTHER_IP = ip_address("192.0.2.1"), ip_address("192.0.2.9")

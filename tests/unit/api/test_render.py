@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.api.fake import ME, UNREACHABLE, YOU, add_warning, report
 from tests.unit.api.reports import GOLDEN, OVERVIEW
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.report import Report
 from weave.api.text.ids import short_id
 from weave.api.text.status import PARTS, render_overview, render_status_page

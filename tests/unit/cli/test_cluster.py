@@ -18,7 +18,7 @@ from weave.config.settings import parse_settings
 from weave.errors import LocalError
 from weave.install import clusters, files, joining
 from weave.mesh.handshake.reasons import HandshakeRefused, RefusalReason
-from weave.mesh.invitations import JoinSettings, make_token
+from weave.mesh.keys.invitations import JoinSettings, make_token
 from weave.net.host import inspection
 
 TOKEN = make_token(b"t" * 20)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
-from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S
+from weave.api.traffic.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S
 from weave.cli.tables import Terminal
 
 

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
 from weave.api.codes import finding_types_by_code
-from weave.api.services import parse_port
 from weave.api.text.formatting import put_protocol_first
+from weave.api.traffic.services import parse_port
 from weave.cli.app import COMMANDS, OLDER_SPELLINGS
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.diagnosis.explanations import EXPLANATIONS
@@ -19,7 +19,7 @@ from weave.cli.lab import _parse_host_count
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import parse_flow
-from weave.model.labels import NAMESPACE
+from weave.model.containers.labels import NAMESPACE
 
 
 @pytest.fixture

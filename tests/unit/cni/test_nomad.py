@@ -4,11 +4,11 @@ import pytest
 
 from tests.unit.cni.calls import call
 from tests.unit.controllers.cni.test_names import HOST, LONG
-from weave.api.workloads import identify_workload
+from weave.api.monitoring.workloads import identify_workload
 from weave.cni.plan import container_labels
 from weave.cni.request import CniCall
 from weave.controllers.cni.net import dns_names_to_register
-from weave.model.labels import NOMAD_GROUP, NOMAD_JOB, NOMAD_NAMESPACE
+from weave.model.containers.labels import NOMAD_GROUP, NOMAD_JOB, NOMAD_NAMESPACE
 
 ALLOCATION = "8ba85cef-26cc-40d5-91b9-8f8dc1d1c6a0"
 

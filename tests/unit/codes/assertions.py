@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from weave.api.check import CheckReport
-from weave.api.findings import Finding, Severity
-from weave.api.severity import BROKEN, NOTE, OK, WARNING
+from weave.api.diagnosis.check import CheckReport
+from weave.api.diagnosis.findings import Finding, Severity
+from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING
+from weave.api.diagnosis.trace import DIRECTIONS, TraceReport, render_trace
 from weave.api.text.check import render_check
-from weave.api.trace import DIRECTIONS, TraceReport, render_trace
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
 from weave.diagnosis.recording import parse_observations

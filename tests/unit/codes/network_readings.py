@@ -5,7 +5,7 @@ from typing import Any
 from tests.unit.codes.simulated_hosts import Change, h1, npc
 from tests.unit.diagnosis import test_mesh
 from weave.api.report import LinkCondition
-from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer
+from weave.model.containers.runtime_containers import ContainerNetworking, RuntimeContainer
 
 MAC, OTHER_MAC = "52:54:00:00:00:01", "52:54:00:00:00:02"
 DENIAL = {"allowed": False, "refused_by": ["default/db"]}

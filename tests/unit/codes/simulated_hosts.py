@@ -28,19 +28,19 @@ from trio.testing import MockClock
 
 from tests.unit.api.fake import EXPOSE, ME, SERVICE, YOU, report
 from tests.unit.controllers.containers.inventory import inventory_of
-from weave.api.check import CheckReport, HopKind
 from weave.api.client import NotRunning
 from weave.api.control import ContainerAttachment
+from weave.api.diagnosis.check import CheckReport, HopKind
+from weave.api.diagnosis.subjects import Evaluation
+from weave.api.diagnosis.trace import TraceReport
 from weave.api.report import Report
-from weave.api.subjects import Evaluation
-from weave.api.trace import TraceReport
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, ComponentRegistry
 from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis import facts
 from weave.diagnosis.facts import BridgePort, ComparedHostSettings, ListeningSocket, ProbeBurstResult, RouteLookup
 from weave.diagnosis.findings.names import DnsResponse, ResolvConf, ResolverFiles
-from weave.diagnosis.findings.packets import ANSWERED, ANSWERS
+from weave.diagnosis.findings.paths.packets import ANSWERED, ANSWERS
 from weave.diagnosis.findings.site_responses import HttpResponse, Page
 from weave.diagnosis.gather.probes import PINGS_PER_FLOW, PROBES, ProbeOutcome, SegmentTest
 from weave.diagnosis.kubernetes import api_reader

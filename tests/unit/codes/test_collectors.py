@@ -8,13 +8,13 @@ from trio.testing import MockClock
 
 from tests.unit.codes.simulated_hosts import Change, c2, everywhere, h1, h2, listener, run_check
 from weave.api import codes
-from weave.api.check import CheckReport, finding_to_json
+from weave.api.diagnosis.check import CheckReport, finding_to_json
 from weave.api.report import Report
 from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis import collectors
 from weave.diagnosis.collectors import BLOCKED_S, CollectorSupervisor
 from weave.diagnosis.facts import DiskFacts
-from weave.diagnosis.prober import TIMEOUT_S
+from weave.diagnosis.paths.prober import TIMEOUT_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.nft.foreign.ruleset import FirewallRuleset
 from weave.system.readings import CommandTimeout

@@ -34,18 +34,18 @@ from tests.unit.traffic.services.host import Host as ServiceHost
 from tests.unit.traffic.services.test_controller import SHOP
 from tests.unit.traffic.sites import test_controller as sites
 from tests.unit.traffic.sites.builders import SETTINGS, member, table_of
-from tests.unit.traffic.sites.test_table import LOGIN, SITE
+from tests.unit.traffic.sites.routing.test_table import LOGIN, SITE
 from weave.api.control import ContainerAttachment
-from weave.api.egress import parse_egress_rule
+from weave.api.diagnosis.findings import Finding, Severity
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.api.errors import RouterNotReady
-from weave.api.findings import Finding, Severity
 from weave.api.members import encode_members
-from weave.api.severity import BROKEN, OK, WARNING
+from weave.api.traffic.egress import parse_egress_rule
 from weave.cni.netavark import PortMapping
 from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, restore_component_states, start_component_tasks
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
-from weave.controllers.containers.range_watch import RouteOverlapMonitor
+from weave.controllers.containers.ips.range_watch import RouteOverlapMonitor
 from weave.controllers.containers.runtime_labels import LabelledServices
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.hosts import controller as hosts
@@ -54,9 +54,9 @@ from weave.controllers.links.link_modes import ENCRYPTS_FOR_MEMBERS
 from weave.controllers.lww import VersionedValue
 from weave.controllers.member_admission import MEMBERS_ONLY, MemberAdmission
 from weave.controllers.names.name_servers import DnsServerController
-from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.networks.firewall.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.errors import DiskFull
 from weave.features.clusters.exports.findings import explain_missing_backends
 from weave.features.clusters.findings import explain_isolated_client_subnet
@@ -70,8 +70,8 @@ from weave.hooks import AsyncHook, Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.views import PeerView
 from weave.model.addresses import ip_address, ip_interface, ip_network
+from weave.model.containers.runtime_containers import ContainerDetails
 from weave.model.names import PeerName
-from weave.model.runtime_containers import ContainerDetails
 from weave.net.model import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
 from weave.nft import conntrack, managed
@@ -87,9 +87,9 @@ from weave.traffic.egress.controller import EgressController
 from weave.traffic.egress.gossip import RULES
 from weave.traffic.egress.rule_store import EgressRuleStore
 from weave.traffic.external_ips.dnat import OVERFLOW
-from weave.traffic.sites import provider
 from weave.traffic.sites.controller import FIRST_POLL_S
-from weave.traffic.sites.report import list_sites
+from weave.traffic.sites.proxies import provider
+from weave.traffic.sites.status.report import list_sites
 from weave.wire import pack
 
 RANGE = ip_network("10.32.0.0/12")

@@ -4,9 +4,9 @@ import pytest
 
 from tests.unit.codes.assertions import assert_checked
 from tests.unit.codes.simulated_hosts import H2, Change, everywhere, run_check
+from weave.api.diagnosis.severity import WARNING
 from weave.api.report import Report
-from weave.api.severity import WARNING
-from weave.model.labels import COMPOSE_PROJECT
+from weave.model.containers.labels import COMPOSE_PROJECT
 
 
 def projects(**project_by_container: str) -> Change:

@@ -47,18 +47,18 @@ from tests.unit.codes.simulated_hosts import (
 )
 from tests.unit.diagnosis import test_mesh, test_trace_steps
 from tests.unit.diagnosis.lan_client import chain
-from weave.api.check import HopKind
-from weave.api.findings import Finding
+from weave.api.diagnosis.check import HopKind
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.api.report import Report
-from weave.api.severity import BROKEN, OK, WARNING
 from weave.diagnosis.facts import RouteLookup
 from weave.diagnosis.findings.names import ResolvConf, ResolverFiles
-from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.findings.paths.packets import REFUSED
 from weave.diagnosis.trace.messages import encode_probe_results, encode_steps
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
-from weave.model.runtime_containers import PublishedPort
-from weave.netlink.conntrack import NatEntry
+from weave.model.containers.runtime_containers import PublishedPort
+from weave.netlink.netfilter.conntrack import NatEntry
 
 CLIENT = "203.0.113.9"
 FROM_CLIENT = f"{CLIENT} {VIP} 80"

@@ -24,21 +24,21 @@ from tests.unit.codes.simulated_hosts import (
 )
 from tests.unit.codes.test_ingress import NAME, NOT_FOUND, PAGE, TO_LOGIN, proxy
 from weave.api import codes
-from weave.api.check import CheckReport
-from weave.api.findings import ContainerRef, Finding, Qualifier, Severity, Subject
+from weave.api.diagnosis.check import CheckReport
+from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier, Severity, Subject
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.api.report import Report
-from weave.api.severity import BROKEN, WARNING
 from weave.api.text.check import render_check
 from weave.controllers.component import CheckInputs, Component
 from weave.diagnosis.facts import DiskFacts
-from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.findings.paths.packets import REFUSED
+from weave.diagnosis.findings.paths.traffic import WaitingConnection
 from weave.diagnosis.findings.site_responses import HttpResponse
-from weave.diagnosis.findings.traffic import WaitingConnection
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
 from weave.model.addresses import ip_address
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
-from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer, Unready
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.runtime_containers import ContainerNetworking, RuntimeContainer, Unready
 
 OLD_IP = "10.32.0.44"
 WEB = {"Name": "web", "Address": H2.container_ip, "NickName": "h2", "ContainerID": "c2", "Workload": "blog/web"}

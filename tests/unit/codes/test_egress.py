@@ -23,12 +23,12 @@ from tests.unit.codes.simulated_hosts import (
     npc,
     run_check,
 )
-from weave.api.check import CheckReport, HopKind
-from weave.api.findings import Severity
-from weave.api.severity import BROKEN, OK, WARNING
+from weave.api.diagnosis.check import CheckReport, HopKind
+from weave.api.diagnosis.findings import Severity
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.diagnosis.facts import RouteLookup
 from weave.model.addresses import ip_address
-from weave.nft.egress_probes import DESTINATIONS
+from weave.nft.rules.egress_probes import DESTINATIONS
 
 VIA = egress_ip("h2", "100::1", Via="h2")
 SNAT, MASQUERADE = (h2(read_snat_source=ip_address(source)) for source in ("10.0.0.60", H2.underlay_ip))

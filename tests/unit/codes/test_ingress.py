@@ -25,22 +25,22 @@ from tests.unit.codes.simulated_hosts import (
 )
 from tests.unit.diagnosis.test_runtime_bridges import ON_BRIDGE, VIA_BRIDGE
 from weave.api import codes
-from weave.api.check import CheckReport, HopKind
-from weave.api.findings import Severity
-from weave.api.services import ServicePort
-from weave.api.severity import BROKEN, OK, WARNING
-from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
+from weave.api.diagnosis.check import CheckReport, HopKind
+from weave.api.diagnosis.findings import Severity
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
+from weave.api.diagnosis.site_proxies import LocalProxy, ProxiedSite, SiteBackend
+from weave.api.traffic.services import ServicePort
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import MAX_BYTES
-from weave.diagnosis.findings.host import EXTERNAL
-from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.findings.hosts.host import EXTERNAL
+from weave.diagnosis.findings.paths.packets import REFUSED
 from weave.diagnosis.findings.site_responses import HttpResponse, Page
 from weave.diagnosis.ingress.messages import decode_ingress_probes, encode_ingress_probes
 from weave.diagnosis.judge.ingress import ingress_findings
 from weave.diagnosis.observations import IngressProbe
 from weave.model.addresses import ip_address
-from weave.model.foreign_interfaces import ForeignInterface
-from weave.model.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
+from weave.model.containers.foreign_interfaces import ForeignInterface
+from weave.model.containers.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 from weave.wire import pack
 
 NAME, GATEWAY_IP = "a.example.com", ip_address("172.18.0.2")

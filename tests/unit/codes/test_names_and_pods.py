@@ -35,16 +35,16 @@ from tests.unit.codes.simulated_hosts import (
     run_check,
 )
 from tests.unit.diagnosis.kube_objects import CLUSTER_IP, endpoint, kube_service
-from weave.api.check import HopKind
+from weave.api.diagnosis.check import HopKind
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.api.report import Report
-from weave.api.severity import BROKEN, OK, WARNING
 from weave.api.text.check import render_check
 from weave.diagnosis.facts import DOCKER_DNS, RouteLookup
 from weave.diagnosis.findings.names import ResolverFiles, parse_resolv_conf
-from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.findings.paths.packets import REFUSED
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE
 from weave.nft.foreign.ruleset import parse_iptables_save
 
 NAME = "db.shop.svc.cluster.local"

@@ -30,19 +30,19 @@ from tests.unit.codes.simulated_hosts import (
 )
 from tests.unit.diagnosis import test_mesh
 from tests.unit.diagnosis.host_facts import conntrack, dropping
-from weave.api.findings import Severity
+from weave.api.diagnosis.findings import Severity
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.report import LinkCondition, Report
-from weave.api.severity import BROKEN, OK, WARNING
-from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.rpc import refuse_until_restart
+from weave.diagnosis.checks.vip_check import MAX_ADDRESSES
 from weave.diagnosis.facts import ArpReplies, DiskFacts, ProcessFacts, RouteLookup, SpoofedSource
-from weave.diagnosis.vip_check import MAX_ADDRESSES
 from weave.dns.rtypes import AAAA
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
 from weave.model.connection_failures import ConnectionFailure
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.net.host.bridges import HostBridges
 from weave.netlink.replies import NetworkDevice
 from weave.system.readings import CommandTimeout

@@ -7,12 +7,12 @@ import pytest
 from tests.unit.codes.simulated_hosts import Change, c1, everywhere, h1, h2, run_check
 from tests.unit.diagnosis import test_mesh
 from weave.api import codes
-from weave.api.check import finding_to_json
-from weave.api.findings import Finding, FindingType, Qualifier
-from weave.api.severity import WARNING, severity_of
+from weave.api.diagnosis.check import finding_to_json
+from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
+from weave.api.diagnosis.severity import WARNING, severity_of
 from weave.api.text.check import render_check
-from weave.diagnosis.findings.mesh import mesh_findings
-from weave.diagnosis.findings.traffic import WaitingConnection
+from weave.diagnosis.findings.hosts.mesh import mesh_findings
+from weave.diagnosis.findings.paths.traffic import WaitingConnection
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
 from weave.diagnosis.status import parse_status

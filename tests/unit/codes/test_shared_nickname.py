@@ -19,9 +19,9 @@ from tests.unit.codes.simulated_hosts import (
     service,
 )
 from tests.unit.codes.test_ingress import NOT_FORWARDED, ports
-from weave.api.check import CheckReport, HopKind
+from weave.api.diagnosis.check import CheckReport, HopKind
+from weave.api.diagnosis.findings import Scope, Subject
 from weave.api.errors import NotFound
-from weave.api.findings import Scope, Subject
 from weave.diagnosis.facts import DiskFacts
 from weave.model.names import disambiguate_nicknames
 

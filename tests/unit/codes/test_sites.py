@@ -19,13 +19,13 @@ from tests.unit.codes.simulated_hosts import (
     run_check,
 )
 from weave.api import codes
-from weave.api.check import CheckReport, finding_to_json
-from weave.api.findings import Severity
+from weave.api.diagnosis.check import CheckReport, finding_to_json
+from weave.api.diagnosis.findings import Severity
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.api.report import Report
-from weave.api.severity import BROKEN, OK, WARNING
 from weave.controllers.component import CheckInputs, Component
-from weave.diagnosis import site_probes
-from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.checks import site_probes
+from weave.diagnosis.findings.paths.packets import REFUSED
 from weave.diagnosis.judge.verdict import judge
 from weave.diagnosis.observations import NetworkObservations, SiteObservations
 

@@ -8,13 +8,13 @@ from tests.unit.codes.assertions import assert_checked
 from tests.unit.codes.simulated_hosts import H2, c1, everywhere, h1, h2, listener, npc, run_check, service
 from tests.unit.diagnosis import test_mesh
 from weave.api import codes
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.ignored_labels import ignored_label_finding
+from weave.api.diagnosis.severity import BROKEN, WARNING, severity_of
 from weave.api.errors import NotFound
-from weave.api.findings import THIS_HOST, ContainerRef, Finding, Qualifier
-from weave.api.ignored_labels import ignored_label_finding
 from weave.api.report import Report
-from weave.api.severity import BROKEN, WARNING, severity_of
 from weave.controllers.component import CheckInputs, Component
-from weave.diagnosis.findings.packets import REFUSED
+from weave.diagnosis.findings.paths.packets import REFUSED
 from weave.diagnosis.judge.verdict import judge
 from weave.diagnosis.observations import NetworkObservations, SiteObservations
 from weave.model.connection_failures import ConnectionFailure, FailureCode

@@ -12,19 +12,19 @@ from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import run_check
 from tests.unit.diagnosis.host_facts import FINE
 from tests.unit.traffic.sites.builders import SETTINGS, member, table_of
-from weave.api.check import finding_to_json
 from weave.api.client import NotRunning, Unreachable
-from weave.api.findings import Severity
-from weave.api.severity import BROKEN, WARNING
-from weave.api.sites import NO_SITES, BackendState
+from weave.api.diagnosis.check import finding_to_json
+from weave.api.diagnosis.findings import Severity
+from weave.api.diagnosis.severity import BROKEN, WARNING
+from weave.api.traffic.sites import NO_SITES, BackendState
 from weave.cli.diagnosis import liveness, site_check
 from weave.diagnosis.facts import HostFacts, ProcessFacts
-from weave.diagnosis.findings.offline import status_without_router
+from weave.diagnosis.findings.hosts.offline import status_without_router
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import SiteObservations
 from weave.diagnosis.status import Bridge
 from weave.errors import EnvironmentFailure
-from weave.traffic.sites.report import list_sites
+from weave.traffic.sites.status.report import list_sites
 
 STOPPED, CRASHED = "weave.router: stopped", "weave router: port 6783 is in use"
 

@@ -7,7 +7,7 @@ import pytest
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.settings import parse_settings
 from weave.errors import LocalError
-from weave.mesh.invitations import JoinSettings
+from weave.mesh.keys.invitations import JoinSettings
 from weave.net.firewall.ruleset import nat_table, parse_masqueraded_subnets
 from weave.router.invitation import network_wide_options
 

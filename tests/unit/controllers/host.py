@@ -16,21 +16,22 @@ from store import MemoryStore
 from store.changes import Change
 from weave.api.address_request import parse_address_requests
 from weave.api.control import AttachSpec, ContainerAttachment
-from weave.controllers.containers import exposure, records
 from weave.controllers.containers import names as name_registrar
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers import records
 from weave.controllers.containers.admission import PolicyReadinessGate
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.ips import exposure
+from weave.controllers.containers.ips.addresses import AddressManager
+from weave.controllers.containers.ips.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import attachment_copies
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.runtime_table import RuntimeTable
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook
 from weave.ipam.allocators import Allocators

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from weave.api import codes
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.severity import BROKEN
 from weave.controllers.component import Component, ComponentRegistry, Stage, in_start_order
 from weave.errors import EnvironmentFailure
 from weave.model.names import PeerName

@@ -5,7 +5,7 @@ from ipaddress import ip_interface
 import pytest
 
 from tests.unit.mesh.fixtures import Wiring, name, roots
-from weave.controllers.containers.endpoints import MAX_ADDRESSES, encode_endpoint
+from weave.controllers.containers.gossip.endpoints import MAX_ADDRESSES, encode_endpoint
 from weave.controllers.mesh_config import gossip_decoders_by_channel
 from weave.errors import LocalError
 from weave.mesh.peers import MeshConfig

@@ -15,7 +15,7 @@ from weave.errors import CannotStore, LocalError
 from weave.mesh.core import TABLES, MeshCore
 from weave.mesh.effects import ChannelChanged
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.identity import Identity, KeyVerifier
+from weave.mesh.keys.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.model.names import PeerName
 from weave.wire import WireError

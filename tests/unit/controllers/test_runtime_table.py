@@ -13,7 +13,7 @@ from store.changes import Put
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.links.proof_store import VerifiedAddressStore
 from weave.controllers.mirrored_store import MirroredStore
-from weave.controllers.networks.forwarded_subnets import ForwardedSubnets
+from weave.controllers.networks.firewall.forwarded_subnets import ForwardedSubnets
 from weave.controllers.runtime_table import wipe_runtime_tables
 
 PEER = "02:00:00:00:00:02"

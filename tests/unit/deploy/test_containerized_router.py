@@ -12,9 +12,9 @@ import yaml
 
 from tests.programs import PROJECT
 from weave.net.host.inspection import NAMESPACE_DIRECTORIES
+from weave.runtimes.docker.containers.late_start import DRIVER_FAILED
 from weave.runtimes.docker.controller import PLUGINS
 from weave.runtimes.docker.driver.aliases import NAMES
-from weave.runtimes.docker.late_start import DRIVER_FAILED
 from weave.runtimes.podman.controller import NETWORK_FILES
 
 EXAMPLES = PROJECT / "examples" / "containers"

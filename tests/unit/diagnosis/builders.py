@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from weave.api.check import CheckReport, PathCheckReport
-from weave.api.findings import UNCLASSIFIED, Finding, Severity
-from weave.api.severity import as_reported
+from weave.api.diagnosis.check import CheckReport, PathCheckReport
+from weave.api.diagnosis.findings import UNCLASSIFIED, Finding, Severity
+from weave.api.diagnosis.severity import as_reported
 from weave.diagnosis.results import CheckResult, check_result_to_json
 
 

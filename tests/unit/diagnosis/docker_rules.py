@@ -1,7 +1,7 @@
 """The firewall rules of a Docker host."""
 
 from weave.model.addresses import ip_address
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
 SOURCE, GATEWAY = ip_address("172.18.0.2"), ip_address("172.18.0.1")

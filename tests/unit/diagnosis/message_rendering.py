@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from weave.api.findings import FindingType
+from weave.api.diagnosis.findings import FindingType
 
 RENDER = FindingType._render_templates
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 from tests.unit.api.fake import ME, YOU
 from tests.unit.diagnosis.builders import step
-from weave.api.check import HopKind
-from weave.api.findings import Finding
-from weave.api.severity import severity_of
+from weave.api.diagnosis.check import HopKind
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import severity_of
 from weave.api.text.check import format_probe_results
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.reassessment import reassess_ping_findings

@@ -10,7 +10,7 @@ import pytest
 
 from tests.unit.diagnosis.docker_rules import ETH0, GATEWAY, SOURCE, docker_rules
 from tests.unit.diagnosis.trace_inputs import KERNEL, network
-from weave.api.severity import OK, severity_of
+from weave.api.diagnosis.severity import OK, severity_of
 from weave.diagnosis.facts import DOCKER_DNS, HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.diagnosis.findings.absent_containers import absent_container_findings
 from weave.diagnosis.findings.names import DnsResponse, dns_resolution_findings, parse_resolv_conf
@@ -18,9 +18,9 @@ from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
 from weave.diagnosis.trace.path import TraceContext
 from weave.diagnosis.trace.steps import trace_steps
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
-from weave.runtimes.docker.container import parse_container
-from weave.runtimes.docker.inventory import to_runtime_container
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.runtimes.docker.containers.container import parse_container
+from weave.runtimes.docker.containers.inventory import to_runtime_container
 
 HOST = HostNetnsFacts(docker_rules(), route_to_external_ip=RouteLookup("eth0"))
 

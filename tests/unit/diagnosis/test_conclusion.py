@@ -24,12 +24,12 @@ from tests.unit.diagnosis.paths import (
     verdict_of,
 )
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import severity_of
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import severity_of
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.facts import GatewayArpReplies
-from weave.diagnosis.findings.packets import SIZE, explain_partial_external_failure
-from weave.diagnosis.findings.underlay import add_gateway_fault
+from weave.diagnosis.findings.hosts.underlay import add_gateway_fault
+from weave.diagnosis.findings.paths.packets import SIZE, explain_partial_external_failure
 from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
 from weave.diagnosis.judge.external_clients import unevaluated_policy_warnings

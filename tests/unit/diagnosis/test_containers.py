@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_interface
 import pytest
 
 from tests.unit.api.fake import report
-from weave.api.severity import is_broken, severity_of
+from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.diagnosis.facts import ContainerFacts, InterfaceState, ListeningSocket, SpoofedSource
 from weave.diagnosis.findings.containers import (
     container_findings,

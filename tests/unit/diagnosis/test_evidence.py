@@ -8,12 +8,12 @@ import pytest
 
 from tests.unit.api.fake import report
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import severity_of
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import severity_of
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings
-from weave.diagnosis.findings.network import observe_usage
-from weave.diagnosis.findings.underlay import duplicate_address_findings
+from weave.diagnosis.findings.hosts.network import observe_usage
+from weave.diagnosis.findings.hosts.underlay import duplicate_address_findings
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.status import EgressIp, Peer, RouterStatus, parse_status
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.unit.diagnosis.nft_rules import ACCEPT, DROP, match, port, source
-from weave.api.severity import severity_of
+from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.firewall.explanation import build_accept_command, describe_drop
 from weave.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
 from weave.nft.foreign.evaluator import (

@@ -9,11 +9,15 @@ import pytest
 
 from tests.unit.api.fake import report
 from tests.unit.diagnosis.host_facts import C2, FINE, H2, PORTS, conntrack, dropping, with_rule
+from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.api.report import LinkCondition
-from weave.api.severity import is_broken, severity_of
 from weave.diagnosis.facts import DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
-from weave.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
-from weave.diagnosis.findings.offline import router_down_finding, status_without_router, unresponsive_router_finding
+from weave.diagnosis.findings.hosts.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
+from weave.diagnosis.findings.hosts.offline import (
+    router_down_finding,
+    status_without_router,
+    unresponsive_router_finding,
+)
 from weave.diagnosis.firewall.required_flows import (
     RequiredFlow,
     firewall_findings,

@@ -9,10 +9,9 @@ from tests.unit.diagnosis.lan_client import from_client
 from tests.unit.diagnosis.message_rendering import english
 from tests.unit.diagnosis.paths import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
 from weave.api import codes
-from weave.api.findings import Finding, FindingType, Qualifier
-from weave.api.severity import OK, default_severity, severity_of
-from weave.api.virtual_servers import VirtualServer
-from weave.diagnosis.address_check import find_cluster_ip
+from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
+from weave.api.diagnosis.severity import OK, default_severity, severity_of
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.judge.verdict import judge
 from weave.diagnosis.observations import (
     AddressObservations,
@@ -22,6 +21,7 @@ from weave.diagnosis.observations import (
     Observations,
     ProbedPaths,
 )
+from weave.diagnosis.paths.address_check import find_cluster_ip
 from weave.diagnosis.recording import observations_to_json, parse_observations
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.trace import messages

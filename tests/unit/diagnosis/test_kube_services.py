@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.diagnosis.kube_objects import CLUSTER_IP, OTHER, POD, endpoint, kube_service, service_object
 from tests.unit.kube.server import Reply, Request, asking
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.kubernetes.api_reader import read_services
 from weave.diagnosis.kubernetes.services import resolve_cluster_ip
 from weave.diagnosis.trace.path import ANY_FLOW

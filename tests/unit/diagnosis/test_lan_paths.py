@@ -20,15 +20,15 @@ from tests.unit.diagnosis.nft_rules import ACCEPT, DROP, match, port, source
 from tests.unit.diagnosis.paths import OPEN, SHUT, codes_of, path, sent, shown_probes
 from tests.unit.diagnosis.trace_inputs import KERNEL, found, network
 from weave.api import codes
-from weave.api.findings import FindingType
-from weave.api.severity import severity_of
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.findings import FindingType
+from weave.api.diagnosis.severity import severity_of
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.facts import HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.external_clients import find_blocking_steps, infer_verdict_for_lan_client
 from weave.diagnosis.judge.reassessment import reassess_loss_beyond_gateway
-from weave.diagnosis.prober import ContainerProber
+from weave.diagnosis.paths.prober import ContainerProber
 from weave.diagnosis.results import ProbeResult
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
@@ -218,7 +218,7 @@ def test_a_host_that_cannot_flush_the_mac_of_a_vip_sends_no_lan_probes() -> None
     with (
         patch("weave.diagnosis.gather.kernel.find_route", return_value=RouteLookup("eth0", source=vip.address + 1)),
         patch("subprocess.run", side_effect=subprocess.TimeoutExpired("ip", 1)),
-        patch("weave.diagnosis.prober.open_probes", side_effect=AssertionError("probed with a cached MAC")),
+        patch("weave.diagnosis.paths.prober.open_probes", side_effect=AssertionError("probed with a cached MAC")),
     ):
         assert trio.run(prober.probe_from_lan, status, vip, vip, TracedFlow()) is None
 
@@ -232,7 +232,7 @@ def test_only_a_host_on_the_lan_of_the_owner_probes_a_vip(is_same_lan: bool) -> 
     with (
         patch("weave.diagnosis.gather.kernel.find_route", return_value=RouteLookup("eth0", source=vip.address + 1)),
         patch("weave.diagnosis.gather.kernel.is_on_lan", return_value=is_same_lan),
-        patch("weave.diagnosis.prober.open_probes", side_effect=InterruptedError) as open_probes,
+        patch("weave.diagnosis.paths.prober.open_probes", side_effect=InterruptedError) as open_probes,
         suppress(InterruptedError),
     ):
         assert trio.run(prober.probe_from_lan, status, vip, owner, TracedFlow(runs_extra_tests=False)) is None

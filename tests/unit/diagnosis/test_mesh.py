@@ -8,14 +8,14 @@ import pytest
 
 from tests.unit.api.fake import ME, UNREACHABLE, YOU, add_warning, report
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import BROKEN, as_reported, severity_of
 from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, VXLAN_FAILED, ConnectionReport, LinkCondition, Report
-from weave.api.severity import BROKEN, as_reported, severity_of
-from weave.diagnosis.findings.mesh import mesh_findings
+from weave.diagnosis.findings.hosts.mesh import mesh_findings
 from weave.diagnosis.judge.causes import merge_host_findings
 from weave.diagnosis.status import parse_status
 from weave.mesh.handshake.reasons import RefusalReason
-from weave.mesh.link import errno_to_failure
+from weave.mesh.transport.link import errno_to_failure
 from weave.model.connection_failures import ConnectionFailure, FailureCode
 
 DROPPED = "check that the host is up and that no firewall drops TCP 6783"

@@ -15,9 +15,9 @@ from dnslib import RCODE, RR, DNSRecord
 from tests.unit.api.fake import report
 from tests.unit.diagnosis.trace_inputs import network
 from weave.api import codes
-from weave.api.findings import Qualifier
-from weave.api.severity import severity_of
-from weave.diagnosis import host_check
+from weave.api.diagnosis.findings import Qualifier
+from weave.api.diagnosis.severity import severity_of
+from weave.diagnosis.checks import host_check
 from weave.diagnosis.facts import RouteLookup
 from weave.diagnosis.findings.names import (
     DnsResponse,
@@ -33,7 +33,7 @@ from weave.diagnosis.findings.names import (
     upstream_dns_findings,
 )
 from weave.diagnosis.gather import kernel, names
-from weave.diagnosis.name_check import NameChecker
+from weave.diagnosis.paths.name_check import NameChecker
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.policy import NpcClient

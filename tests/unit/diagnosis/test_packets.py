@@ -10,10 +10,10 @@ import pytest
 
 from tests.unit.diagnosis.builders import step
 from weave.api import codes
-from weave.api.check import HopKind
-from weave.api.severity import severity_of
-from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
-from weave.diagnosis.findings.packets import (
+from weave.api.diagnosis.check import HopKind
+from weave.api.diagnosis.severity import severity_of
+from weave.api.diagnosis.virtual_servers import VirtualServer, vip_without_backends_warnings
+from weave.diagnosis.findings.paths.packets import (
     HAIRPIN_REMEDY,
     egress_ip_findings,
     explain_lan_probe_loss,
@@ -22,7 +22,7 @@ from weave.diagnosis.findings.packets import (
 )
 from weave.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter, parse_source_port_or_echo_id
 from weave.diagnosis.gather.probes import SegmentTest, build_echo_request, probe_large_segments
-from weave.diagnosis.path_check import recently_used_flows, unprobed_server_flows
+from weave.diagnosis.paths.path_check import recently_used_flows, unprobed_server_flows
 from weave.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.diagnosis.trace.endpoints import TraceEndpoint, is_group_address
 from weave.diagnosis.trace.path import parse_flow

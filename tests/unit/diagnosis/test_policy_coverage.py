@@ -6,17 +6,17 @@ from pathlib import Path
 import pytest
 
 from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
-from weave.api.severity import is_broken, severity_of
+from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.diagnosis.findings.policy_coverage import (
     closed_port_finding,
     list_containers_outside_weave,
     select_ungoverned_links,
     ungoverned_link_findings,
 )
-from weave.model.runtime_containers import PublishedPort, RuntimeContainer
+from weave.model.containers.runtime_containers import PublishedPort, RuntimeContainer
 from weave.netlink.replies import NetworkDevice
-from weave.runtimes.docker.container import parse_container
-from weave.runtimes.docker.inventory import to_runtime_container
+from weave.runtimes.docker.containers.container import parse_container
+from weave.runtimes.docker.containers.inventory import to_runtime_container
 from weave.runtimes.podman.inventory import list_podman_containers
 
 VETH = NetworkDevice(2, "eth1", "veth", True, False, 1500, "", 0, 7, 0, "", None, {}, b"")

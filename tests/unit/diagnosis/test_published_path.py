@@ -10,7 +10,7 @@ from weave.diagnosis.trace.published_path import (
     plan_connections,
 )
 from weave.model.addresses import ip_address, ip_interface, split_destination
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
 
 HOST, SERVER = "192.168.1.1", "172.18.0.2"
 LAN = PublishedClient(ClientKind.EXTERNAL, ip_address("192.168.1.9"))

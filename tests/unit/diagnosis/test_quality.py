@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from weave.api.severity import severity_of
+from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.facts import ProbeBurstResult
-from weave.diagnosis.findings.quality import format_milliseconds, link_quality_findings, path_quality_findings
+from weave.diagnosis.findings.paths.quality import format_milliseconds, link_quality_findings, path_quality_findings
 from weave.diagnosis.gather.bursts import SMALL, _has_consecutive_loss
 
 FINE = ProbeBurstResult(60, 60, 5, 5, 24, 24, 0.0002, 1e9)

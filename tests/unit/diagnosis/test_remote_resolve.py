@@ -12,7 +12,7 @@ from tests.unit.api.fake import report
 from tests.unit.controllers.rpc_wire import H1, Wire
 from weave.api import codes
 from weave.controllers.rpc import Handler, RpcChannel
-from weave.diagnosis.name_check import NameChecker
+from weave.diagnosis.paths.name_check import NameChecker
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import endpoint_at
 from weave.errors import EnvironmentFailure

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from tests.unit.diagnosis import replays
 from weave.api import codes
-from weave.api.findings import Basis, Finding
-from weave.api.severity import BROKEN, WARNING, severity_of
+from weave.api.diagnosis.findings import Basis, Finding
+from weave.api.diagnosis.severity import BROKEN, WARNING, severity_of
 from weave.api.text.check import render_check
 from weave.diagnosis.judge.verdict import build_report, judge
 from weave.diagnosis.observations import (

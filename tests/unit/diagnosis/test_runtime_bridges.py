@@ -11,13 +11,13 @@ from tests.unit.codes.network_readings import container, runtime
 from tests.unit.codes.probe_readings import LOST
 from tests.unit.codes.simulated_hosts import NO_FINDINGS, SERVER, Change, c1, everywhere, h1, h2, run_check
 from tests.unit.diagnosis.docker_rules import ETH0, GATEWAY, SOURCE, docker_rules
-from weave.api.severity import BROKEN, WARNING, severity_of
+from weave.api.diagnosis.severity import BROKEN, WARNING, severity_of
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
-from weave.diagnosis.findings.host import EXTERNAL
-from weave.diagnosis.findings.runtime_bridges import RoutedContainer, runtime_bridge_findings
+from weave.diagnosis.findings.hosts.host import EXTERNAL
+from weave.diagnosis.findings.hosts.runtime_bridges import RoutedContainer, runtime_bridge_findings
 from weave.model.addresses import ip_address
-from weave.model.runtime_containers import PublishedPort
-from weave.netlink.conntrack import NatEntry
+from weave.model.containers.runtime_containers import PublishedPort
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
 
 HTTP = PublishedPort("tcp", ip_address("0.0.0.0"), 8080, 80)

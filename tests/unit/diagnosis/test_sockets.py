@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.api.severity import severity_of
+from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.facts import ListeningSocket
 from weave.diagnosis.findings.containers import stuck_recv_queue_finding
 from weave.diagnosis.gather import kernel

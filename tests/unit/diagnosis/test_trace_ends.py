@@ -7,12 +7,12 @@ import pytest
 
 from tests.unit.api.fake import ME, YOU, report
 from weave.api.control import SecondaryInterfaceAttachment
+from weave.api.diagnosis.severity import severity_of
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
-from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S
-from weave.api.severity import severity_of
 from weave.api.text.completion import reject_secondary_ips
-from weave.api.virtual_servers import VirtualServer
+from weave.api.traffic.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import (
     UntestablePathError,

@@ -6,7 +6,7 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.diagnosis.builders import finding, step
-from weave.api.findings import ContainerRef, Finding
+from weave.api.diagnosis.findings import ContainerRef, Finding
 from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis.trace.messages import (
     MAX_STEPS,

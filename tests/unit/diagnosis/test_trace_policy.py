@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.api.severity import is_broken
+from weave.api.diagnosis.severity import is_broken
 from weave.diagnosis.trace.path import TracedFlow
 from weave.diagnosis.trace.policy import _verdict_to_step, npc_status_findings
 

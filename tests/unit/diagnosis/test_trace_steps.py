@@ -25,10 +25,10 @@ from tests.unit.diagnosis.trace_inputs import (
     joined,
     network,
 )
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import severity_of
 from weave.api.errors import NotFound
-from weave.api.findings import Finding
 from weave.api.report import LinkQualityReport, Report
-from weave.api.severity import severity_of
 from weave.diagnosis.facts import (
     ContainerFacts,
     HostNetnsFacts,

@@ -7,10 +7,10 @@ from collections import Counter
 import pytest
 
 from weave.api import codes
-from weave.api.severity import severity_of
+from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.findings.names import host_resolver_findings
-from weave.diagnosis.findings.quality import dead_flow_findings
-from weave.diagnosis.findings.traffic import (
+from weave.diagnosis.findings.paths.quality import dead_flow_findings
+from weave.diagnosis.findings.paths.traffic import (
     CONTAINER_DROP_COUNTERS,
     CounterHistory,
     CounterSample,
@@ -23,7 +23,7 @@ from weave.diagnosis.findings.traffic import (
 )
 from weave.diagnosis.gather import traffic
 from weave.model.addresses import ip_address
-from weave.system.proc_net import parse_counters
+from weave.system.linux.proc_net import parse_counters
 
 SERVER = ip_address("10.32.0.9")
 

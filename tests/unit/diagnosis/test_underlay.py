@@ -3,9 +3,9 @@
 from dataclasses import replace
 from ipaddress import ip_address
 
-from weave.api.severity import is_broken, severity_of
+from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
-from weave.diagnosis.findings.underlay import (
+from weave.diagnosis.findings.hosts.underlay import (
     default_route_findings,
     duplicate_address_findings,
     proxy_arp_findings,

@@ -5,9 +5,9 @@ from typing import Any
 
 from tests.unit.diagnosis.builders import check_report, finding
 from weave.api import codes
-from weave.api.check import is_healthy
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import severity_of
+from weave.api.diagnosis.check import is_healthy
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import severity_of
 from weave.api.text.check import render_check
 from weave.diagnosis.judge.causes import merge_findings
 

@@ -11,13 +11,13 @@ from tests.unit.diagnosis import test_host, test_mesh, test_packets, test_trace_
 from tests.unit.diagnosis.message_rendering import english
 from tests.unit.diagnosis.paths import OPEN, SHUT, path, sent, verdict_of
 from weave.api import codes
-from weave.api.findings import Finding, FindingType
-from weave.api.severity import default_severity, severity_of
-from weave.api.vip import unowned_vip_warnings
+from weave.api.diagnosis.findings import Finding, FindingType
+from weave.api.diagnosis.severity import default_severity, severity_of
+from weave.api.traffic.vip import unowned_vip_warnings
 from weave.diagnosis import results
-from weave.diagnosis.findings.host import host_findings
-from weave.diagnosis.findings.mesh import mesh_findings
-from weave.diagnosis.findings.packets import verdict_from_probe_outcomes
+from weave.diagnosis.findings.hosts.host import host_findings
+from weave.diagnosis.findings.hosts.mesh import mesh_findings
+from weave.diagnosis.findings.paths.packets import verdict_from_probe_outcomes
 from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.causes import merge_findings
 from weave.diagnosis.judge.check_result import build_check_result
@@ -36,8 +36,8 @@ from weave.diagnosis.trace.steps import trace_steps
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.model.addresses import ip_address
 from weave.model.names import PeerName
-from weave.traffic.vip import reasons
-from weave.traffic.vip.election import VipClaim, decide_election_action, rank_candidates
+from weave.traffic.vip.core import reasons
+from weave.traffic.vip.core.election import VipClaim, decide_election_action, rank_candidates
 from weave.traffic.vip.gossip import decode_claim, encode_claim
 from weave.traffic.vip.report import explain_ownerless_vip, find_vips_without_eligible_host, vip_report
 

@@ -3,8 +3,8 @@
 from ipaddress import ip_address, ip_interface
 
 from tests.unit.api.fake import ME, report
+from weave.api.diagnosis.severity import severity_of
 from weave.api.report import Report
-from weave.api.severity import severity_of
 from weave.diagnosis.facts import BridgePort, HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints

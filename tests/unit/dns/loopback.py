@@ -17,7 +17,7 @@ import dns.rrset
 import trio
 
 from tests.unit.dns.support import small_catalogue
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.server import DnsConfig, DnsServer
 
 SERVER = "127.0.0.2"

@@ -10,8 +10,8 @@ import dns.rcode
 import dns.rdatatype
 
 from weave.dns.answer import ContainerView
-from weave.dns.record_store import RecordStore
-from weave.dns.replica import StoreReplica, export_rows, export_settings
+from weave.dns.records.record_store import RecordStore
+from weave.dns.records.replica import StoreReplica, export_rows, export_settings
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap

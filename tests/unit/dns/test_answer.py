@@ -12,7 +12,7 @@ import pytest
 from tests.unit.dns.support import ME, OTHER, make_query, rcode, read, records, register, small_catalogue
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.answer import ContainerView
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.responder import Responder
 from weave.dns.server import DnsConfig, DnsServer
 from weave.model.addresses import IPAddress

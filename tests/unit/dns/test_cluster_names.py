@@ -9,7 +9,7 @@ from tests.unit.dns.cluster.zone_examples import DOCUMENTS
 from tests.unit.dns.support import CLIENT, RANGES, ask, make_query, rcode, read, records, small_catalogue
 from weave.dns.cluster.services import parse_service
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.relay import build_servfail
+from weave.dns.forwarder.relay import build_servfail
 from weave.dns.responder import ForwardedQuery, Responder
 
 INSIDE = {"namespace": "default", "name": "inside", "external_name": "c1.weave.local"}

@@ -1,7 +1,7 @@
 """The name of a service has the service's address alone, in the networks of the service."""
 
 from weave.dns.labels import labels_of
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.model.addresses import parse_address, parse_network
 from weave.model.names import PeerName
 

@@ -14,9 +14,9 @@ import pytest
 from tests.unit.dns.loopback import address_reply
 from tests.unit.dns.support import ME, RANGES, make_query, read, records, register, small_catalogue
 from weave.dns import limits, reply_cache
-from weave.dns.datagram_batch import DatagramBatch
 from weave.dns.reply_cache import NativeReplyCache
 from weave.dns.responder import LOOPBACK, ForwardedQuery, Responder
+from weave.dns.transport.datagram_batch import DatagramBatch
 
 SOURCE = Path(reply_cache.__file__).with_suffix(".c")
 

@@ -15,9 +15,9 @@ from trio.testing import MockClock
 from tests.unit.dns.loopback import SERVER, Served, address_reply, running_server, until
 from tests.unit.dns.support import ME, has_flag, make_query, rcode, records, register, small_catalogue
 from weave.dns.limits import BIND_RETRY_MAX_S, UDP_BURST
-from weave.dns.listen_address import DnsListener, ListenSockets, bind
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.server import DnsConfig, DnsServer
+from weave.dns.transport.listen_address import DnsListener, ListenSockets, bind
 
 
 async def send_framed(stream: trio.SocketStream, *queries: dns.message.Message) -> None:
@@ -129,7 +129,7 @@ async def test_large_answers_come_by_stream(tmp_path: Path) -> None:
 
 
 async def test_silent_streams_are_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.dns.tcp.TCP_IDLE_S", 0.05)
+    monkeypatch.setattr("weave.dns.transport.tcp.TCP_IDLE_S", 0.05)
 
     async with running_server(tmp_path) as served, await served.connect() as stream:
         with pytest.raises((EOFError, trio.BrokenResourceError)):  # noqa: PT012 - a reset can hit either call
@@ -138,7 +138,7 @@ async def test_silent_streams_are_closed(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 async def test_streams_over_the_bound_are_closed_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.dns.tcp.MAX_TCP_CONNECTIONS", 2)
+    monkeypatch.setattr("weave.dns.transport.tcp.MAX_TCP_CONNECTIONS", 2)
 
     async with running_server(tmp_path) as served:
         streams = [await served.connect() for _ in range(2)]
@@ -161,7 +161,7 @@ async def test_streams_over_the_bound_are_closed_and_counted(tmp_path: Path, mon
 async def test_a_stream_that_does_not_take_its_replies_is_cut_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("weave.dns.tcp.TCP_SEND_S", 0.1)
+    monkeypatch.setattr("weave.dns.transport.tcp.TCP_SEND_S", 0.1)
 
     async def send_until_reset(stream: trio.SocketStream) -> None:
         while True:  # the kernel's socket buffers have no fixed size
@@ -232,7 +232,7 @@ def test_queries_wait_while_the_router_is_busy() -> None:
 
 
 def test_an_address_in_use_is_reported_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.dns.listen_address.BIND_RETRY_S", 0.01)
+    monkeypatch.setattr("weave.dns.transport.listen_address.BIND_RETRY_S", 0.01)
     address, reported = ip_address("127.0.0.4"), []
 
     async def main() -> None:
@@ -282,7 +282,7 @@ def test_an_address_that_was_taken_for_hours_is_served_once_it_is_free() -> None
 def test_an_unavailable_address_is_reported_after_several_retries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("weave.dns.listen_address.BIND_RETRY_S", 0.001)
+    monkeypatch.setattr("weave.dns.transport.listen_address.BIND_RETRY_S", 0.001)
 
     async def main() -> None:
         server = DnsServer(RecordStore(me=ME), DnsConfig(port=0, resolv_conf=tmp_path / "none"))
@@ -318,7 +318,7 @@ def test_cancelled_at_any_moment_it_leaves_no_socket_open(tmp_path: Path) -> Non
 
 
 def test_failed_sockets_are_recreated(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.dns.listen_address.BIND_RETRY_S", 0.001)
+    monkeypatch.setattr("weave.dns.transport.listen_address.BIND_RETRY_S", 0.001)
     served: list[int] = []
 
     async def serve(sockets: ListenSockets) -> None:

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from weave.api import codes
-from weave.api.severity import OK
+from weave.api.diagnosis.severity import OK
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "findings.md"
 

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.unit.api.fake import FakeControl
-from weave.api.metrics import render_metrics
+from weave.api.monitoring.metrics import render_metrics
 
 ROOT = Path(__file__).parents[3]
 PLACE = ROOT / "deploy/monitoring"

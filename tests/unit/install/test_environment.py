@@ -11,7 +11,7 @@ from weave.install.environment import (
     matches_options_template,
     read_variable,
 )
-from weave.mesh.invitations import JoinSettings
+from weave.mesh.keys.invitations import JoinSettings
 
 
 @pytest.mark.parametrize(

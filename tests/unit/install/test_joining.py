@@ -10,7 +10,7 @@ from tests.unit.mesh.loopback import address_of, make_service, running, until
 from weave.errors import LocalError
 from weave.install.joining import _request_settings, make_settings_validator
 from weave.mesh.handshake.password import OPEN_PSK
-from weave.mesh.invitations import JOIN_PREVIEW, VALID_S, JoinSettings, make_token
+from weave.mesh.keys.invitations import JOIN_PREVIEW, VALID_S, JoinSettings, make_token
 from weave.mesh.service import MeshService
 
 TOKEN, OTHER = make_token(b"t" * 20), make_token(b"o" * 20)

@@ -9,7 +9,7 @@ from tests.testbed.weave_net import UNIT
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import files
 from weave.install.layout import PackageLayout, post_install_instructions, start_command
-from weave.mesh.invitations import JoinSettings
+from weave.mesh.keys.invitations import JoinSettings
 
 
 @pytest.fixture

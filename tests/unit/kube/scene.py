@@ -13,10 +13,10 @@ from tests.unit.kube.server import AUTHORITY, serving
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.node.agent import Agent
-from weave.kube.node.join import SavedMembership
-from weave.kube.node.membership import add_member, create_record, encode_record, finalize_ipam_seed
 from weave.kube.node.options import parse_options
-from weave.kube.node.state_file import save_membership
+from weave.kube.node.record.join import SavedMembership
+from weave.kube.node.record.membership import add_member, create_record, encode_record, finalize_ipam_seed
+from weave.kube.node.record.state_file import save_membership
 from weave.router.http_servers import serve
 
 RANGE = "10.32.0.0/12"

@@ -6,7 +6,7 @@ from tests.unit.api.fake import ME, YOU
 from tests.unit.kube.scene import RANGE, Scene
 from tests.unit.kube.server import until
 from weave.kube import limits
-from weave.kube.node.membership import encode_record
+from weave.kube.node.record.membership import encode_record
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from weave.kube.loadbalancers.record import NAME as ADDRESS_RECORD
 from weave.kube.names import cleanup
 from weave.kube.names.stub_zone import CONFIGURATIONS, CUSTOM, DAEMON_SET_NAME
 from weave.kube.node.options import parse_options
-from weave.kube.node.registry import NAME
+from weave.kube.node.record.registry import NAME
 from weave.kube.resource import (
     CUSTOM_RESOURCE_DEFINITIONS,
     ENDPOINT_SLICES,

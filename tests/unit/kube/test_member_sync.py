@@ -8,9 +8,9 @@ from tests.unit.kube.server import until
 from weave.api.members import Member
 from weave.kube import limits
 from weave.kube.node.member_sync import list_members, load_members
-from weave.kube.node.membership import add_member, create_record
 from weave.kube.node.nodes import IDENTITY_ANNOTATION, read_node
-from weave.kube.node.state_file import MEMBERS_FILE, save_identity
+from weave.kube.node.record.membership import add_member, create_record
+from weave.kube.node.record.state_file import MEMBERS_FILE, save_identity
 
 KEY = "A" * 171 + "="
 

@@ -15,9 +15,10 @@ from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.names.corefile import StubZone, add_stub_zone
-from weave.kube.node import registration, uninstall
-from weave.kube.node.cni_install import CniPaths, install
+from weave.kube.node import uninstall
+from weave.kube.node.cni.cni_install import CniPaths, install
 from weave.kube.node.options import ADDRESSES, parse_options
+from weave.kube.node.record import registration
 
 DAEMON_SETS = "/apis/apps/v1/namespaces/kube-system/daemonsets"
 SERVICES = "/api/v1/namespaces/shop/services"

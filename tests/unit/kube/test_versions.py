@@ -11,7 +11,7 @@ from weave.kube import limits
 from weave.kube.reflector import InitialListDone, ObjectDeleted, WatchHealth
 from weave.kube.resource import CLUSTER_NETWORK_POLICIES as KIND
 from weave.kube.watch import list_and_watch
-from weave.npc.policy.manifests import POLICIES
+from weave.npc.policy.parsing.manifests import POLICIES
 
 pytestmark = pytest.mark.slow
 GROUP = f"/apis/{KIND.group}"

@@ -10,10 +10,10 @@ from ipaddress import ip_address
 import trio
 
 from weave.mesh.core import MeshCore
-from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.gossip.rows import Tables
 from weave.mesh.handshake.password import OPEN_PSK
-from weave.mesh.identity import Identity, KeyVerifier
+from weave.mesh.keys.gate import AdmissionPolicy
+from weave.mesh.keys.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, MeshServiceConfig
 

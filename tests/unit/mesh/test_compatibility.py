@@ -11,7 +11,7 @@ from weave.install import joining
 from weave.mesh import channels
 from weave.mesh import service as service_module
 from weave.mesh.handshake.hello import Hello
-from weave.mesh.invitations import TOKEN_BYTES, JoinSettings, make_token
+from weave.mesh.keys.invitations import TOKEN_BYTES, JoinSettings, make_token
 from weave.mesh.peers import MeshConfig
 
 REASON = "old runs weave 3.0 or older; 3.1 or newer is required"

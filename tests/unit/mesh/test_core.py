@@ -7,7 +7,7 @@ import pytest
 from tests.sim.fakes import FakeSigner, identity_of
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.fixtures import Peer, Wiring, entry, name, roots
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.errors import LocalError
 from weave.mesh import limits, messages
 from weave.mesh.core import DUPLICATE_CONNECTION

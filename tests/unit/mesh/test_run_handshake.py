@@ -9,7 +9,7 @@ import trio.testing
 from tests.unit.mesh.handshake.pairs import ALICE, BOB, End
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused
 from weave.mesh.handshake.reasons import RefusalReason
-from weave.mesh.link import ConnectionClosed, run_handshake
+from weave.mesh.transport.link import ConnectionClosed, run_handshake
 
 
 class Slow(trio.abc.Stream):

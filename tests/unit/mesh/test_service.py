@@ -196,7 +196,7 @@ async def test_unknown_client_is_rejected_and_counted_and_peers_still_join(noise
 
 @pytest.mark.slow
 async def test_idle_clients_lose_their_handshake_slots(monkeypatch):
-    monkeypatch.setattr("weave.mesh.link.HANDSHAKE_DEADLINE_S", 0.2)
+    monkeypatch.setattr("weave.mesh.transport.link.HANDSHAKE_DEADLINE_S", 0.2)
     monkeypatch.setattr(service_module, "MAX_HALF_OPEN", 4)
 
     a, b = make_service("a"), make_service("b")
@@ -224,7 +224,7 @@ async def test_a_peer_that_breaks_the_framing_loses_its_connection_and_nothing_e
 
 
 async def test_memory_stays_bounded_under_a_flood_of_unknown_clients(monkeypatch):
-    monkeypatch.setattr("weave.mesh.link.HANDSHAKE_DEADLINE_S", 1.0)
+    monkeypatch.setattr("weave.mesh.transport.link.HANDSHAKE_DEADLINE_S", 1.0)
 
     a = make_service("a")
     async with running(a):

@@ -37,7 +37,7 @@ from weave.netlink.constants import (
     RTM_NEWLINK,
 )
 from weave.netlink.messages import ADDRESS, BRIDGE_PORT, LINK
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NF_INET_FORWARD,
     NFNL_SUBSYS_NFTABLES,
     NFT_MSG_DELRULE,

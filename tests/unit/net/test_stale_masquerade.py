@@ -6,7 +6,7 @@ from socket import IPPROTO_TCP, IPPROTO_UDP
 import pytest
 
 from weave.net.firewall.ruleset import is_stale_masquerade
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 
 SUBNETS = [ip_network("10.32.0.0/12")]
 CONTAINER, HOST, SERVER = map(ip_address, ("10.32.0.2", "192.0.2.1", "198.51.100.1"))

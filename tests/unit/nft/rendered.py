@@ -4,14 +4,14 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 from weave.api.control import ContainerAttachment
 from weave.cni.netavark import PortMapping
-from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
-from weave.controllers.networks.lan_guard import lan_guard_table
-from weave.controllers.networks.restrictions import BoundPorts, Restrictions
+from weave.controllers.networks.firewall.isolation_ruleset import HostIsolationConfig, isolation_tables
+from weave.controllers.networks.firewall.lan_guard import lan_guard_table
+from weave.controllers.networks.firewall.restrictions import BoundPorts, Restrictions
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.policy.policy_set.hold.ruleset import hold_table
 from weave.features.policy.policy_set.hold.state import HeldAddress
-from weave.model.foreign_interfaces import ForeignInterface
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.foreign_interfaces import ForeignInterface
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
 from weave.net.crypt.ruleset import encryption_filter_table
@@ -21,7 +21,6 @@ from weave.nft import hooks
 from weave.nft.marks import SOURCE_ROUTE
 from weave.nft.table import table_replacement_script
 from weave.npc.http.namespace import SCRIPT
-from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.model import (
     DomainPeer,
     HostPeer,
@@ -36,6 +35,7 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
 )
+from weave.npc.policy.parsing.manifests import build_snapshot
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import ForeignRedirect, ProxyRedirects
 from weave.npc.ruleset.nft_text import render_ruleset
@@ -52,7 +52,7 @@ from weave.traffic.external_ips.relay import IngressRelayConfig, ingress_relay_t
 from weave.traffic.external_ips.ruleset import ReturnPathConfig, return_path_tables
 from weave.traffic.external_ips.uplinks import Uplink, uplink_fwmark_table
 from weave.traffic.services.replies.ruleset import PublishedAddress, reply_source_table
-from weave.traffic.vip.eligibility import Nic
+from weave.traffic.vip.core.eligibility import Nic
 
 V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 FIRST, SECOND, SIX = (ip_address(text) for text in ("10.32.0.1", "10.32.0.2", "fd00:32::1"))

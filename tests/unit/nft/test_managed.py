@@ -6,7 +6,7 @@ from trio.testing import MockClock
 
 from tests.unit.nft.fake_kernel import FakeKernel
 from weave.netlink.codec import Message
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NFPROTO_BRIDGE,
     NFPROTO_INET,
     NftSetElement,

@@ -9,16 +9,16 @@ import yaml
 
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.model.addresses import IPAddress, IPNetwork
-from weave.model.bridge_services import BridgeServices
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, check_labels
-from weave.model.withheld_labels import public_labels
+from weave.model.containers.bridge_services import BridgeServices
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, check_labels
+from weave.model.containers.withheld_labels import public_labels
 from weave.npc.endpoints import HOST, HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, Protocol
 from weave.npc.policy.origins import OriginMerger
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from weave.api.flows import FlowEndpointReport, FlowReport
+from weave.api.monitoring.flows import FlowEndpointReport, FlowReport
 from weave.model.addresses import IPAddress, parse_address
 from weave.npc.policy.model import ClusterSnapshot, Pod
 

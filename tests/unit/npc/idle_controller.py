@@ -7,7 +7,7 @@ from typing import cast
 import trio
 
 from tests.unit.npc.source.updates import pod, policy, upsert
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE
 from weave.npc.controller import PolicyController
 from weave.npc.kernel.enforcer import RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink

@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_network
 
 from hypothesis import strategies as st
 
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, POD_NAME, POD_NAMESPACE, PodLabels
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,

@@ -12,12 +12,12 @@ from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import ask_app
 from tests.unit.npc.idle_controller import endpoint
 from tests.unit.npc.source.updates import policy, upsert
-from weave.api.http1 import HttpResponse
+from weave.api.http.http1 import HttpResponse
 from weave.api.report import EndpointReport
 from weave.controllers.report_rows import MAX_REVISIONS, EndpointHistory
 from weave.errors import RemoteError
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
-from weave.model.policy_labels import ALLOW_LABEL, encode_policy_labels
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
+from weave.model.containers.policy_labels import ALLOW_LABEL, encode_policy_labels
 from weave.npc import router_watch
 from weave.npc.endpoints import HOST, EndpointStore, parse_router_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource

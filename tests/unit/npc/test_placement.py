@@ -7,11 +7,11 @@ import pytest
 
 from tests.unit.npc.router_endpoints import elsewhere, endpoint
 from weave.errors import RemoteError
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE
 from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, NetworkEndpoint, parse_router_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Namespace, NamespacedName, Pod, Protocol
+from weave.npc.policy.parsing.fields import MAX_NAME_CHARACTERS
 from weave.npc.ruleset.compiler import LocalPods
 
 ONE, TWO, THREE = (ip_address(f"10.32.0.{number}") for number in (1, 2, 3))

@@ -16,13 +16,13 @@ from tests.unit.npc.containers import compose
 from tests.unit.npc.idle_controller import controller, endpoint, endpoints_response
 from weave.api.client import Client, Refused
 from weave.cli.policy.controller import restore_containers
-from weave.model.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
-from weave.model.policy_labels import ALLOW_LABEL, encode_policy_labels
+from weave.model.containers.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
+from weave.model.containers.policy_labels import ALLOW_LABEL, encode_policy_labels
 from weave.npc.controller import PolicyController
 from weave.npc.endpoints import EndpointStore, NetworkEndpoint
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.status import serve_unix
 

@@ -10,8 +10,8 @@ import trio
 
 from tests.unit.api.fake import UNREACHABLE, FakeControl, report
 from tests.unit.diagnosis.builders import check_report, finding
-from weave.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
-from weave.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
+from weave.diagnosis.findings.hosts.mesh import mesh_findings, unreachable_hosts
+from weave.diagnosis.findings.hosts.network import policy_denial_findings, summarise_mesh_size
 from weave.diagnosis.status import parse_status
 from weave.page import page_routes
 from weave.router.http_servers import page_source, serve_metrics_port

@@ -13,7 +13,7 @@ from tests.unit.api.fake import FakeControl, report
 from tests.unit.api.harness import DEADLINE_S
 from tests.unit.npc.flows import end, flow
 from tests.unit.page.networks import Network, healthy
-from weave.api.flows import add_dns_names, merge_flows
+from weave.api.monitoring.flows import add_dns_names, merge_flows
 from weave.errors import EnvironmentFailure
 from weave.page import page_routes
 from weave.page.document import bundle_es_modules

@@ -13,16 +13,17 @@ import trio
 from store import Store, open_store
 from weave.config.settings import parse_settings
 from weave.controllers import peer_state
-from weave.controllers.containers import exposure, names
-from weave.controllers.containers.leases import LEASES
+from weave.controllers.containers import names
+from weave.controllers.containers.gossip.selector_keys import POLICY_KEYS
+from weave.controllers.containers.ips import exposure
+from weave.controllers.containers.ips.leases import LEASES
 from weave.controllers.containers.records import ATTACHMENTS
-from weave.controllers.containers.selector_keys import POLICY_KEYS
 from weave.controllers.hosts import directory
 from weave.controllers.lww import LwwMap
 from weave.controllers.mesh_config import build_mesh_core
 from weave.controllers.names import external_names, service_names
 from weave.controllers.networks import previous_addresses, registry
-from weave.dns.entry import decode_name_entry
+from weave.dns.records.entry import decode_name_entry
 from weave.features.clusters import known_hosts, local_names, name_controller
 from weave.features.clusters.controller import LOCAL_CLUSTER
 from weave.features.clusters.exports.gossip import CLUSTERSET_IPS
@@ -47,8 +48,8 @@ from weave.mesh.inter_cluster import TABLE_PREFIX
 from weave.mesh.members import removal
 from weave.router.state_migration import migrate_state
 from weave.runtimes.docker.connectivity import records as docker
+from weave.runtimes.docker.containers.images import ORIGINS
 from weave.runtimes.docker.driver import policy_labels
-from weave.runtimes.docker.images import ORIGINS
 from weave.runtimes.docker.weave_net.record import TAKEOVERS
 from weave.runtimes.published_ports.controller import MAPPINGS
 from weave.runtimes.secondary import records as secondary

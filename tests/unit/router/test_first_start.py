@@ -10,7 +10,7 @@ import trio
 from store import MemoryStore
 from store.changes import Put
 from weave.config.settings import parse_settings
-from weave.controllers.containers.range_watch import diverts_container_traffic
+from weave.controllers.containers.ips.range_watch import diverts_container_traffic
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import ConsensusMode, RejoinMode
 from weave.ipam.encoding.rows import table_names

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.unit.codes.assertions import assert_replayed
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.errors import EnvironmentFailure, LocalError
 from weave.router import host_lock as locking
 from weave.router.host_lock import host_lock

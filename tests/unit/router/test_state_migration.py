@@ -7,12 +7,12 @@ import pytest
 from store import MemoryStore
 from store.changes import Put
 from weave.api.address_request import StaticIpRequest
-from weave.controllers.containers.exposure import EXPOSED
+from weave.controllers.containers.ips.exposure import EXPOSED
 from weave.controllers.containers.records import ATTACHMENTS
 from weave.controllers.networks import previous_addresses
 from weave.errors import LocalError
 from weave.router.state_migration import migrate_state
-from weave.runtimes.docker.reattach import SPECS
+from weave.runtimes.docker.containers.reattach import SPECS
 from weave.wire import pack
 
 ADDRESS = ip_interface("fd00::50/64")

@@ -23,7 +23,7 @@ from weave.api.codes.probes import *  # noqa: F403
 from weave.api.codes.router import *  # noqa: F403
 from weave.api.codes.services import *  # noqa: F403
 from weave.api.codes.sites import *  # noqa: F403
-from weave.api.findings import Basis, Finding, FindingType
+from weave.api.diagnosis.findings import Basis, Finding, FindingType
 
 
 @cache

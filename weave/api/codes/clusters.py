@@ -1,6 +1,6 @@
 """The codes for joined clusters and container networks."""
 
-from weave.api.findings import Basis, Failure, Note, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 CLUSTER_PEER_FAILED = Failure(
     "cluster-peer-failed", "router", "cannot connect to --cluster-peer {address}: {cause}", remedy="{remedy}"

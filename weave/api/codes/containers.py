@@ -1,7 +1,7 @@
 """The codes for the interfaces, addresses and sockets of containers."""
 
 from weave.api.codes.symptoms import CONTAINER_OUTAGES
-from weave.api.findings import Basis, Failure, Note, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 SPOOFED_MAC = Risk(
     "spoofed-mac",

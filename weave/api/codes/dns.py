@@ -1,6 +1,6 @@
 """The codes for name resolution."""
 
-from weave.api.findings import Basis, Failure, Note, Pass, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Pass, Risk
 
 HOSTS_FILE_CONFLICT = Risk(
     "hosts-file-conflict",

@@ -1,7 +1,7 @@
 """The codes for the rules of other firewalls."""
 
 from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
-from weave.api.findings import Basis, Failure, Pass, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Pass, Risk
 
 FIREWALL_LIMIT = Risk(
     "firewall-limit",

@@ -1,7 +1,7 @@
 """The codes for a host's sysctls, routes, bridge ports, processes and disk."""
 
 from weave.api.codes.symptoms import HOST_TO_CONTAINER_FAILURES, LOST_LARGE_PACKETS, LOST_PROBES
-from weave.api.findings import Basis, Failure, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Risk
 
 FORWARDING_DISABLED = Failure(
     "forwarding-disabled",

@@ -1,6 +1,6 @@
 """The codes for the probes of published ports, and for the requests to sites."""
 
-from weave.api.findings import Basis, Failure, Note, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 PUBLISHED_PORT_DEAD = Failure(
     "published-port-dead",

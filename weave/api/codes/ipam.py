@@ -1,6 +1,6 @@
 """The codes for IP allocation."""
 
-from weave.api.findings import Failure, Risk
+from weave.api.diagnosis.findings import Failure, Risk
 
 IPAM_CONFLICT = Failure(
     "ipam-conflict",

@@ -1,6 +1,6 @@
 """The codes for Kubernetes Services and the pod network."""
 
-from weave.api.findings import Basis, Failure, Note, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 KUBE_SERVICE_NO_ENDPOINTS = Failure(
     "kube-service-no-endpoints",

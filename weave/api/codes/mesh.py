@@ -6,7 +6,7 @@ from weave.api.codes.symptoms import (
     DEAD_LINK_SYMPTOMS,
     UNREACHABLE_ROUTER_SYMPTOMS,
 )
-from weave.api.findings import Basis, Failure, Note, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 ROUTER_STARTING = Risk(
     "router-starting",

@@ -1,6 +1,6 @@
 """The findings about the Docker daemon, and about the options and the published ports of its networks."""
 
-from weave.api.findings import Basis, Failure, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Risk
 
 NETWORK_OPTION_NOT_ENFORCED = Failure(
     "network-option-not-enforced",

@@ -1,6 +1,6 @@
 """The codes for the settings on the path between two endpoints."""
 
-from weave.api.findings import Basis, Failure, Pass, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Pass, Risk
 
 NOT_ADMITTED = Failure(
     "not-admitted",

@@ -1,6 +1,6 @@
 """The codes for network policy."""
 
-from weave.api.findings import Basis, Failure, Note, Pass, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Pass, Risk
 
 POLICY_BLOCKS_DNS = Risk(
     "policy-blocks-dns",

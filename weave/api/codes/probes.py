@@ -1,6 +1,6 @@
 """The codes for the results of probes."""
 
-from weave.api.findings import Basis, Failure, Pass, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Pass, Risk
 
 PROBES_REJECTED_IN_SENDER = Failure(
     "probes-rejected-in-sender",

@@ -1,7 +1,7 @@
 """The codes for the warnings of the router's components."""
 
 from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
-from weave.api.findings import Failure, Risk
+from weave.api.diagnosis.findings import Failure, Risk
 
 RECONCILE_FAILED = Failure(
     "reconcile-failed",

@@ -1,6 +1,6 @@
 """The codes for services, VIPs and egress IPs."""
 
-from weave.api.findings import Basis, Failure, Note, Pass, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Pass, Risk
 
 LAN_NOT_TESTED = Risk(
     "lan-not-tested",

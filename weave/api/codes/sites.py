@@ -1,7 +1,7 @@
 """The codes for sites. No message has the value of a label, which may be a secret."""
 
 from weave.api.codes.symptoms import ROUTING_OUTAGES
-from weave.api.findings import Basis, Failure, Note, Risk
+from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 SITE_LABEL_INVALID = Risk(
     "site-label-invalid",

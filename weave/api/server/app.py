@@ -13,7 +13,7 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from weave.api.samples import HistogramMetric, LatencyHistogram, Metric, Sample, SampleKind
+from weave.api.monitoring.samples import HistogramMetric, LatencyHistogram, Metric, Sample, SampleKind
 from weave.api.server.arguments import decode_path_parameters, read_arguments
 from weave.api.server.body_limit import RequestLimitMiddleware
 from weave.api.server.operations import ApiCall, Operation

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 
-from weave.api.samples import Metric
+from weave.api.monitoring.samples import Metric
 from weave.api.server.replies import ApiReply
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 

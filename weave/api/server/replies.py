@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from weave.api.errors import Conflict, FeatureDisabled, NotFound, RouterNotReady
 from weave.errors import EnvironmentFailure, LocalError, RemoteError, WeaveError
-from weave.system.imports import is_package_replaced
+from weave.system.daemon.imports import is_package_replaced
 
 log = logging.getLogger("weave.api")
 

@@ -30,8 +30,8 @@ from weave.api.server.cni_fast_path import (
 from weave.api.server.connection import SharedServerState, WriteTimeoutStream, serve_connection
 from weave.api.server.sockets import BatchingListener, device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.logs import RateLimit, fields
-from weave.system.process import first_error
-from weave.system.resources import EXHAUSTION_ERRNOS, max_concurrent_operations
+from weave.system.daemon.process import first_error
+from weave.system.daemon.resources import EXHAUSTION_ERRNOS, max_concurrent_operations
 
 log = logging.getLogger("weave.api")
 

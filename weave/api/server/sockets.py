@@ -16,7 +16,7 @@ from pathlib import Path
 import trio
 
 from weave.errors import EnvironmentFailure, LocalError
-from weave.system import sockets
+from weave.system.linux import sockets
 
 BACKLOG = 128
 MAX_UNIX_PATH = 107

@@ -5,9 +5,9 @@
 
 from collections.abc import Collection, Iterable, Sequence
 
-from weave.api.check import LABELS, CheckReport, FindingReport, PathCheckReport, ProbeHopReport
-from weave.api.severity import BROKEN, OK, WARNING
-from weave.api.trace import DIRECTIONS, TraceReport, format_endpoint
+from weave.api.diagnosis.check import LABELS, CheckReport, FindingReport, PathCheckReport, ProbeHopReport
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
+from weave.api.diagnosis.trace import DIRECTIONS, TraceReport, format_endpoint
 from weave.model.addresses import is_address
 
 

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator
 
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import NotFound
-from weave.api.flows import MIN_PREFIX_CHARACTERS, parse_subnet_or_address
+from weave.api.monitoring.flows import MIN_PREFIX_CHARACTERS, parse_subnet_or_address
 from weave.api.report import Report
 from weave.api.text.hosts import EXPOSE
 from weave.api.text.ids import short_id
-from weave.model.labels import pod_key_of
+from weave.model.containers.labels import pod_key_of
 
 
 def reject_secondary_ips(

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from weave.api.flows import FlowReport, FlowsReport, quota_owner_of_flow
+from weave.api.monitoring.flows import FlowReport, FlowsReport, quota_owner_of_flow
 from weave.api.text.formatting import abbreviate_list, align_columns, format_age, format_port, format_size
 
 MAX_LISTED_WORKLOADS = 5

@@ -20,11 +20,11 @@ from weave.api.report import (
     RangeOwnerReport,
     Report,
 )
-from weave.api.services import render_services
 from weave.api.text.formatting import align_columns, format_age
 from weave.api.text.ids import SHORT_CHARACTERS, short_id
-from weave.api.vip import vip_candidate_rows
-from weave.model.policy_labels import decode_policy_labels
+from weave.api.traffic.services import render_services
+from weave.api.traffic.vip import vip_candidate_rows
+from weave.model.containers.policy_labels import decode_policy_labels
 
 ADDRESS_WIDTH = 21
 """Fits `255.255.255.255:65535`; a longer address widens the whole column."""

@@ -7,7 +7,7 @@ import click
 
 from weave.api.address_request import format_address_request, parse_address_requests
 from weave.api.client import Client, Refused
-from weave.api.ignored_labels import close_misspelt_policy_labels
+from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_addresses, router_client, with_output_options
@@ -23,8 +23,8 @@ from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
 from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
-from weave.model.policy_labels import POLICY_LABELS
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.policy_labels import POLICY_LABELS
 from weave.system.text_files import read_file
 
 DEFAULT_EXTRA = "net1"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from weave.errors import LocalError
 from weave.kube.resource import NETWORK_DEFINITIONS, as_mapping, as_text, metadata
-from weave.npc.policy.fields import ManifestError
+from weave.npc.policy.parsing.fields import ManifestError
 from weave.npc.source.documents import decode_manifest_text, read_documents
 from weave.system.text_files import read_file
 

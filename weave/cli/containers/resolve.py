@@ -15,7 +15,7 @@ import subprocess
 from typing import cast
 
 from weave.api.client import NotRunning, Unreachable, decode_json, exchange
-from weave.api.http1 import HttpResponse, encode_request, request_path
+from weave.api.http.http1 import HttpResponse, encode_request, request_path
 from weave.cli.containers.runtime_files import ResolvedContainer, find_container_in_state_files
 from weave.cli.containers.workloads import find_container_id
 from weave.errors import LocalError

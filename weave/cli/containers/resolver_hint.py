@@ -7,7 +7,7 @@ import click
 
 from weave.api.client import Client
 from weave.cli.containers.runtime_files import ResolvedContainer
-from weave.model.resolv_conf import parse_name_servers
+from weave.model.dns.resolv_conf import parse_name_servers
 from weave.system.text_files import read_file
 
 HOST_RESOLV_CONF = "/etc/resolv.conf"

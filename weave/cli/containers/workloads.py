@@ -4,9 +4,14 @@ from collections.abc import Iterator
 from itertools import product
 
 from weave.api.client import Unreachable
+from weave.api.monitoring.workloads import (
+    WORKLOAD_LABEL_SETS,
+    endpoints_with_names,
+    find_endpoints_by_name,
+    with_compose_labels,
+)
 from weave.api.report import EndpointReport, Report
 from weave.api.text.ids import short_id
-from weave.api.workloads import WORKLOAD_LABEL_SETS, endpoints_with_names, find_endpoints_by_name, with_compose_labels
 from weave.cli.common import router_client
 from weave.errors import LocalError
 

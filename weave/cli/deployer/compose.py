@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from weave.api.sites import ProxyType
 from weave.api.text.formatting import align_columns, suggest_similar_name
+from weave.api.traffic.sites import ProxyType
 from weave.cli.common import GroupWithSuggestions
 from weave.deployer.compose import monitor, moves, preconditions, restrictions
 from weave.deployer.compose.copies import Bundler

@@ -13,10 +13,10 @@ from typing import cast
 
 import click
 
-from weave.api.check import CheckReport, is_healthy
 from weave.api.codes import advised_router_option
-from weave.api.findings import Qualifier, join_cause_and_fix
-from weave.api.severity import WARNING
+from weave.api.diagnosis.check import CheckReport, is_healthy
+from weave.api.diagnosis.findings import Qualifier, join_cause_and_fix
+from weave.api.diagnosis.severity import WARNING
 from weave.api.text.check import render_check
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options

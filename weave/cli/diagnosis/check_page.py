@@ -10,10 +10,10 @@ the notes and the probe counters need `--verbose`. Scripts get one line for each
 
 from collections.abc import Iterator, Sequence
 
-from weave.api.check import LABELS, BreakdownReport, CheckReport, FindingReport, pluralise
 from weave.api.codes import finding_types_by_code
-from weave.api.findings import Basis
-from weave.api.severity import BROKEN, NOTE, OK, WARNING
+from weave.api.diagnosis.check import LABELS, BreakdownReport, CheckReport, FindingReport, pluralise
+from weave.api.diagnosis.findings import Basis
+from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING
 from weave.api.text.check import format_probe_results
 from weave.api.text.formatting import put_protocol_first
 from weave.cli.tables import Terminal

@@ -3,8 +3,8 @@
 import re
 
 from weave.api.codes import finding_types_by_code
-from weave.api.findings import Basis, FindingType, join_cause_and_fix
-from weave.api.severity import BROKEN, NOTE, OK, WARNING, default_severity
+from weave.api.diagnosis.findings import Basis, FindingType, join_cause_and_fix
+from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING, default_severity
 from weave.cli.diagnosis.explanations import EXPLANATIONS
 from weave.cli.tables import Terminal
 

@@ -6,12 +6,12 @@ import time
 from pathlib import Path
 
 from weave.api import codes
-from weave.api.check import CheckReport
 from weave.api.client import Client, Unreachable
-from weave.api.findings import Finding
+from weave.api.diagnosis.check import CheckReport
+from weave.api.diagnosis.findings import Finding
 from weave.defaults import LOG_LINK_NAME
-from weave.diagnosis.findings.host import host_findings
-from weave.diagnosis.findings.offline import CpuUsage, router_down_finding, unresponsive_router_finding
+from weave.diagnosis.findings.hosts.host import host_findings
+from weave.diagnosis.findings.hosts.offline import CpuUsage, router_down_finding, unresponsive_router_finding
 from weave.diagnosis.gather.log import find_exit_reason
 from weave.diagnosis.gather.offline import read_host_state
 from weave.diagnosis.gather.process import read_cpu_times, read_process_facts, read_process_state

@@ -7,8 +7,8 @@ import click
 
 from weave.api import codes
 from weave.api.client import Refused
-from weave.api.findings import Finding
-from weave.api.trace import DIRECTIONS, SYMBOLS, TraceReport, list_failed_steps, render_trace, step_to_json
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.trace import DIRECTIONS, SYMBOLS, TraceReport, list_failed_steps, render_trace, step_to_json
 from weave.cli import completion
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.containers.resolve import resolve_container_or_raw_id
@@ -17,7 +17,7 @@ from weave.errors import LocalError, WeaveError
 from weave.model.addresses import split_destination
 from weave.npc.explain.connection import explain_denial
 from weave.npc.explain.endpoints import parse_port, resolve_connection_query
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import Protocol
 
 DEFAULT_PORT = "tcp/80"

@@ -5,7 +5,7 @@ from typing import cast
 
 import click
 
-from weave.api.vip import DrainReport
+from weave.api.traffic.vip import DrainReport
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.duration_type import Duration
 from weave.errors import EnvironmentFailure, LocalError

@@ -13,10 +13,10 @@ from typing import Any
 import click
 
 from weave.api import codes
-from weave.api.ignored_labels import find_misspelt_policy_labels
-from weave.api.sites import SITE_LABEL, ProxyType, SitesReport, is_traefik_enabled
+from weave.api.diagnosis.ignored_labels import find_misspelt_policy_labels
+from weave.api.traffic.sites import SITE_LABEL, ProxyType, SitesReport, is_traefik_enabled
 from weave.model.addresses import ip_network
-from weave.model.policy_labels import ALLOW_LABEL
+from weave.model.containers.policy_labels import ALLOW_LABEL
 from weave.traffic.sites.traefik.access_control import find_login_typo
 
 READ_TIMEOUT_S = 120.0

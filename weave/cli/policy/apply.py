@@ -15,7 +15,7 @@ from typing import cast
 import click
 
 from weave.api.client import Refused, Unreachable
-from weave.api.flows import FlowReport, FlowsReport, matches_client_or_server
+from weave.api.monitoring.flows import FlowReport, FlowsReport, matches_client_or_server
 from weave.api.policy_change import MAX_WATCH_S, PolicyChange, PolicyChangeReport
 from weave.api.policy_set import EnforcementReport
 from weave.api.text.formatting import format_port
@@ -59,10 +59,10 @@ from weave.errors import LocalError
 from weave.model.durations import parse_duration
 from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
 from weave.npc.explain.replay import flows_denied_by_change
-from weave.npc.explain.suggestion import SuggestedPolicy
-from weave.npc.explain.suggestion_yaml import policy_manifest
+from weave.npc.explain.suggestions.suggestion import SuggestedPolicy
+from weave.npc.explain.suggestions.suggestion_yaml import policy_manifest
 from weave.npc.explain.unmatched import list_policies_without_subjects
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
 from weave.npc.source.files import FileContents
 

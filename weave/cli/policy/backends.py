@@ -7,9 +7,9 @@ from typing import cast
 from weave.api.client import Refused, Unreachable
 from weave.api.clusters import joined_cluster_name_for_ip
 from weave.api.exports import ServiceImportListReport
-from weave.api.services import ServiceReport, backend_addresses, find_port, find_service
+from weave.api.monitoring.workloads import endpoint_ips
 from weave.api.text.names import diagnose_name, joined_cluster_for_dns_name
-from weave.api.workloads import endpoint_ips
+from weave.api.traffic.services import ServiceReport, backend_addresses, find_port, find_service
 from weave.cli.common import router_client
 from weave.cli.containers.workloads import find_workload_endpoints
 from weave.config.options import DEFAULT_DNS_DOMAIN

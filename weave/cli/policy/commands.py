@@ -47,11 +47,11 @@ from weave.errors import LocalError
 from weave.model.addresses import ip_address, split_destination
 from weave.npc.explain import allowed_requests, reachability
 from weave.npc.explain import connection as explain
-from weave.npc.explain.allow_connection import plan_allow_policies
 from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
-from weave.npc.policy.label_policies import has_internet_entry
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.explain.suggestions.allow_connection import plan_allow_policies
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
+from weave.npc.policy.parsing.label_policies import has_internet_entry
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 
 

@@ -7,17 +7,17 @@ from typing import Any
 import click
 
 from weave.api.client import Client, NotRunning
-from weave.api.destinations import ServiceFrontend
+from weave.api.diagnosis.destinations import ServiceFrontend
 from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import RemoteError
 from weave.model.addresses import ip_address, ip_network
-from weave.model.bridge_services import bridge_services_from_json
+from weave.model.containers.bridge_services import bridge_services_from_json
 from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
 from weave.npc.policy.domain_backends import find_domain_frontends
-from weave.npc.policy.label_policies import LabelPolicyBuilder
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import ClusterSnapshot, HostDns, LocalNetworks, PolicyOrigin
 from weave.npc.policy.origins import add_network_policies
+from weave.npc.policy.parsing.label_policies import LabelPolicyBuilder
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
 npc_option = click.option(

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api.client import Refused
-from weave.api.flows import matches_client_or_server, parse_subnet_or_address
+from weave.api.monitoring.flows import matches_client_or_server, parse_subnet_or_address
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 from weave.cli.policy.backends import expand_services_to_backends
 from weave.cli.policy.flow_history import CollectedFlowHistory
@@ -16,8 +16,8 @@ from weave.model.addresses import ip_address
 from weave.npc.explain.change_effects import find_connection_not_denied
 from weave.npc.explain.connection import summarise_allowed_connection
 from weave.npc.explain.recorded import resolve_flows
-from weave.npc.explain.suggestion import select_pods
-from weave.npc.policy.matching import ConnectionEndpoint, PolicyIndex
+from weave.npc.explain.suggestions.suggestion import select_pods
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot
 
 

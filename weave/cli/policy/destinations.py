@@ -11,8 +11,8 @@ from weave.defaults import MANIFEST_SUFFIXES
 from weave.errors import LocalError
 from weave.kube.config import MAX_FILE_BYTES, ApiConfig, discover_config, parse_kubeconfig
 from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
-from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.objects import DEFAULT_NAMESPACE
+from weave.npc.policy.parsing.fields import ManifestError
+from weave.npc.policy.parsing.objects import DEFAULT_NAMESPACE
 from weave.npc.source.documents import decode_manifest_text, read_documents
 from weave.npc.source.files import FileContents, choose_policy_file
 from weave.system.text_files import read_file

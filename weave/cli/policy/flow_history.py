@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import cast
 
-from weave.api.flows import MAX_SINCE_S, FlowReport, FlowsReport
+from weave.api.monitoring.flows import MAX_SINCE_S, FlowReport, FlowsReport
 from weave.api.text.flows import describe_incomplete_flows
 from weave.cli.common import router_client
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network

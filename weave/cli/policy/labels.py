@@ -4,15 +4,20 @@ from collections.abc import Collection, Mapping, Sequence
 
 import click
 
-from weave.api.flows import FlowEndpointReport, matches_endpoint, quota_owner_of_flow
-from weave.api.workloads import compose_workload_of
+from weave.api.monitoring.flows import FlowEndpointReport, matches_endpoint, quota_owner_of_flow
+from weave.api.monitoring.workloads import compose_workload_of
 from weave.cli.common import print_json
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
 from weave.cli.policy.flow_history import CollectedFlowHistory
 from weave.errors import LocalError
-from weave.model.policy_labels import EGRESS_LABEL, MAX_TEXT_BYTES
-from weave.npc.explain.label_suggestion import LabelSuggester, group_containers_by_workload, label_json, label_yaml
-from weave.npc.explain.suggestion import select_pods
+from weave.model.containers.policy_labels import EGRESS_LABEL, MAX_TEXT_BYTES
+from weave.npc.explain.suggestions.label_suggestion import (
+    LabelSuggester,
+    group_containers_by_workload,
+    label_json,
+    label_yaml,
+)
+from weave.npc.explain.suggestions.suggestion import select_pods
 from weave.npc.policy.model import ClusterSnapshot
 
 

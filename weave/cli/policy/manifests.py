@@ -20,13 +20,13 @@ from weave.npc.endpoints import (
 from weave.npc.explain.replay import remove_policies, unresolved_domains
 from weave.npc.explain.unmatched import unmatchable_peer_warnings
 from weave.npc.placement import CompilerInputBuilder, PodSource, workload_key_of
-from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
-from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.groups import collect_references
-from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.evaluation.groups import collect_references
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
 from weave.npc.policy.origins import add_network_policies, select_origins
+from weave.npc.policy.parsing.cilium import original_cilium_policy_name, remove_translated_policies
+from weave.npc.policy.parsing.fields import ManifestError
+from weave.npc.policy.parsing.manifests import add_undeclared_namespaces, build_snapshot
 from weave.npc.source.dependencies import find_blocking_faults, find_duplicates
 from weave.npc.source.files import NEEDED_KINDS, FileContents, merge_file_contents, read_objects
 from weave.npc.source.tree import list_directory

@@ -25,13 +25,13 @@ from weave.cli.policy.controller import fetch_cluster_snapshot, query_npc
 from weave.cli.policy.manifests import parse_manifest_file, place_containers, read_manifest_bytes, warn
 from weave.defaults import DEFAULT_POLICY_DIR, DEFAULT_SOCKET
 from weave.errors import EnvironmentFailure, LocalError
-from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
-from weave.npc.policy.manifests import build_snapshot
-from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.evaluation.matching import PolicyIndex
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, Direction, PolicyOrigin
-from weave.npc.policy.objects import DEFAULT_NAMESPACE
 from weave.npc.policy.origins import OriginMerger
+from weave.npc.policy.parsing.cilium import original_cilium_policy_name, remove_translated_policies
+from weave.npc.policy.parsing.manifests import build_snapshot
+from weave.npc.policy.parsing.objects import DEFAULT_NAMESPACE
 from weave.npc.source.dependencies import find_duplicates
 from weave.npc.source.files import FileContents, ParsedManifest, merge_file_contents
 from weave.npc.source.network_set import SET_KINDS, encode_object, parse_object

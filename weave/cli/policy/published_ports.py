@@ -9,7 +9,7 @@ from weave.cli.policy.network_set import fetch_npc_status
 from weave.cli.policy.options import npc_socket_path
 from weave.model.addresses import ip_address, is_address, parse_address
 from weave.npc.explain.endpoints import parse_port
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 
 
 def resolve_published_port(

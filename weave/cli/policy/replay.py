@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from weave.api.flows import FlowReport, matches_client_or_server
+from weave.api.monitoring.flows import FlowReport, matches_client_or_server
 from weave.api.text.formatting import format_port
 from weave.cli import completion
 from weave.cli.common import print_json, with_output_options
@@ -17,9 +17,9 @@ from weave.cli.policy.options import origin_option, since_option, with_cluster_s
 from weave.errors import LocalError
 from weave.npc.explain import replay as replaying
 from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
-from weave.npc.explain.suggestion import select_flows_to_allow
-from weave.npc.explain.suggestion import suggest_policies as suggested
-from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
+from weave.npc.explain.suggestions.suggestion import select_flows_to_allow
+from weave.npc.explain.suggestions.suggestion import suggest_policies as suggested
+from weave.npc.explain.suggestions.suggestion_yaml import suggestion_json, suggestion_yaml
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
 
 

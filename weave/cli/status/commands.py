@@ -10,11 +10,11 @@ import click
 
 from weave import __version__
 from weave.api.client import Client, NotRunning, decode_json, refusal_in
-from weave.api.http1 import HttpResponse
+from weave.api.http.http1 import HttpResponse
+from weave.api.monitoring.workloads import find_endpoints_by_name
 from weave.api.report import Report
 from weave.api.text.ids import short_id
 from weave.api.text.names import diagnose_name
-from weave.api.workloads import find_endpoints_by_name
 from weave.cli import completion
 from weave.cli.common import (
     ChoiceWithSuggestions,

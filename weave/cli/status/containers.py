@@ -3,11 +3,11 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
+from weave.api.monitoring.workloads import endpoints_with_workloads, find_endpoints_by_name
 from weave.api.networks import NetworkReport
 from weave.api.presence import hosts_carrying_traffic
 from weave.api.report import Report
 from weave.api.text.ids import short_id
-from weave.api.workloads import endpoints_with_workloads, find_endpoints_by_name
 from weave.cli.tables import CUT, Cell, Terminal
 from weave.errors import LocalError
 from weave.model.addresses import ip_interface

@@ -6,22 +6,22 @@ from typing import cast
 
 import click
 
-from weave.api.flows import MAX_SINCE_S, FlowsReport
-from weave.api.text.completion import endpoint_names, is_known_endpoint
-from weave.api.text.flows import render_flows
-from weave.api.text.formatting import suggest_similar_name
-from weave.api.workloads import (
+from weave.api.monitoring.flows import MAX_SINCE_S, FlowsReport
+from weave.api.monitoring.workloads import (
     find_endpoints_by_name,
     group_flows_by_workload,
     is_query_to_weave_dns,
     name_flow_containers,
     workloads_by_address,
 )
+from weave.api.text.completion import endpoint_names, is_known_endpoint
+from weave.api.text.flows import render_flows
+from weave.api.text.formatting import suggest_similar_name
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, with_output_options
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
-from weave.model.domain_names import is_host_name
+from weave.model.dns.domain_names import is_host_name
 from weave.model.durations import parse_duration
 
 

@@ -5,13 +5,13 @@ If the output is not a terminal, the pages have the format for scripts (`weave.a
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from weave.api.check import LABELS, pluralise
 from weave.api.clusters import summarise_clusters
 from weave.api.codes import advised_router_option
-from weave.api.findings import Finding
+from weave.api.diagnosis.check import LABELS, pluralise
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.api.presence import HostState, state_of
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
-from weave.api.severity import is_broken, severity_of
 from weave.api.text.formatting import format_rtt
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, link_rtt_and_loss
 from weave.api.text.ids import short_id
@@ -24,7 +24,7 @@ from weave.api.text.status import (
 from weave.cli.common import router_option_hint
 from weave.cli.service_tables import render_service_tables
 from weave.cli.tables import Cell, Terminal, Value
-from weave.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
+from weave.diagnosis.findings.hosts.mesh import mesh_findings, unreachable_hosts
 from weave.diagnosis.judge.causes import merge_host_findings
 from weave.diagnosis.status import parse_status
 from weave.model.addresses import parse_host_ip

@@ -8,8 +8,8 @@ from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultAddress
 from weave.controllers.cni.net import raise_gc_failures, require_attachments_to_keep
 from weave.controllers.cni.readiness import CniAddPreconditions
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.leases import IpamLease, IpamLeases, read_netns_inode
+from weave.controllers.containers.ips.addresses import AddressManager
+from weave.controllers.containers.ips.leases import IpamLease, IpamLeases, read_netns_inode
 from weave.controllers.containers.records import ipam_owner_id
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress

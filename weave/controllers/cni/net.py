@@ -13,7 +13,7 @@ from pathlib import Path
 
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec
-from weave.api.ignored_labels import close_misspelt_policy_labels
+from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels
 from weave.cni import plan
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.netconf import RateLimitConf
@@ -24,8 +24,8 @@ from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultAddress, Resu
 from weave.controllers.cni.comparison import describe_interface_drift
 from weave.controllers.cni.delegation import run_delegated_plugin
 from weave.controllers.cni.readiness import CniAddPreconditions
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.ips.addresses import AddressManager
+from weave.controllers.containers.ips.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error
@@ -34,8 +34,8 @@ from weave.dns.labels import qualify_name
 from weave.errors import LocalError, WeaveError
 from weave.logs import fields
 from weave.model.addresses import IPAddress
-from weave.model.labels import Labels
-from weave.model.policy_labels import encode_policy_labels, override_labels
+from weave.model.containers.labels import Labels
+from weave.model.containers.policy_labels import encode_policy_labels, override_labels
 from weave.net.containers.shaping import BandwidthLimit
 from weave.net.datapath import Datapath
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import trio
 
 from weave.cni.errors import CniError, ErrorCode
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.ips.addresses import AddressManager
 
 PRIME_DEADLINE_S = 2.0
 """The check also starts the initial allocation of an unused range, so a later check succeeds."""

@@ -6,9 +6,9 @@ from shlex import quote
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import THIS_HOST, ContainerRef, Finding
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding
 from weave.api.text.ids import short_id
-from weave.controllers.containers.leases import read_netns_inode
+from weave.controllers.containers.ips.leases import read_netns_inode
 
 MAX_LOST = 32
 """The number of containers that are remembered."""

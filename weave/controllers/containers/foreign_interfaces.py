@@ -1,4 +1,4 @@
-"""Find the foreign interfaces of the local containers (see `weave.model.foreign_interfaces`).
+"""Find the foreign interfaces of the local containers (see `weave.model.containers.foreign_interfaces`).
 
 The kernel is the only source, because Docker does not report its gateway bridge, and does not serve its API while it
 starts containers at boot. A bridge port belongs to a container if its veth peer is in the container's network
@@ -17,7 +17,7 @@ from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
 from weave.errors import LocalError
 from weave.hooks import Hook
-from weave.model.foreign_interfaces import (
+from weave.model.containers.foreign_interfaces import (
     DOCKER_GATEWAY,
     ForeignInterface,
     drop_duplicate_addresses,

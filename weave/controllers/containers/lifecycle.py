@@ -16,17 +16,18 @@ from store import Store
 from store.changes import Change
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import Finding
 from weave.api.text.ids import short_id
-from weave.controllers.containers.addresses import (
+from weave.controllers.containers.admission import PolicyReadinessGate
+from weave.controllers.containers.deleted_interfaces import DeletedInterfaceTracker
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.ips.addresses import (
     AddressManager,
     matches_address_request,
     refuse_prefix_length_mismatch,
 )
-from weave.controllers.containers.admission import PolicyReadinessGate
-from weave.controllers.containers.deleted_interfaces import DeletedInterfaceTracker
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
     AttachmentRecords,
@@ -36,15 +37,14 @@ from weave.controllers.containers.records import (
     ipam_owner_id,
 )
 from weave.controllers.containers.recovery import ContainerRecovery
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error, shield_from_cancellation
 from weave.controllers.runtime_table import RuntimeTable
 from weave.ipam.service import Reservation
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface
-from weave.model.labels import LABELS_UNKNOWN, Labels
-from weave.model.policy_labels import override_labels
-from weave.model.withheld_labels import check_container_labels
+from weave.model.containers.labels import LABELS_UNKNOWN, Labels
+from weave.model.containers.policy_labels import override_labels
+from weave.model.containers.withheld_labels import check_container_labels
 from weave.net.datapath import Datapath
 from weave.net.model import Attachment as KernelAttachment
 from weave.net.model import AttachRequest, Route, in_order

@@ -16,9 +16,9 @@ from weave.api.errors import FeatureDisabled
 from weave.config.options import DEFAULT_DNS_DOMAIN
 from weave.controllers.component import Component
 from weave.controllers.containers.removed_names import DnsNameTombstones
-from weave.dns.entry import decode_name_entry, encode_name_entry, is_external_entry
 from weave.dns.labels import move_to_domain, qualify_name
-from weave.dns.record_store import RecordStore
+from weave.dns.records.entry import decode_name_entry, encode_name_entry, is_external_entry
+from weave.dns.records.record_store import RecordStore
 from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook
 from weave.logs import fields

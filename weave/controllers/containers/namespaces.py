@@ -19,7 +19,7 @@ import trio
 
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
-from weave.controllers.containers.leases import read_netns_inode
+from weave.controllers.containers.ips.leases import read_netns_inode
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState, plan_routing
 from weave.net.host import inspection

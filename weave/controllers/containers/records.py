@@ -11,12 +11,12 @@ from store import Store
 from store.changes import Change
 from weave import schema
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.model.addresses import parse_address, parse_ip_interface
-from weave.model.labels import LABELS_UNKNOWN, Labels, check_labels
-from weave.model.withheld_labels import withhold_labels
+from weave.model.containers.labels import LABELS_UNKNOWN, Labels, check_labels
+from weave.model.containers.withheld_labels import withhold_labels
 from weave.net.model import AssignedAddresses, Endpoint
 from weave.schema import TEXT, Record, lenient, list_of, map_of
 

@@ -16,10 +16,11 @@ from store.changes import Change
 from weave.api import codes
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import ContainerAttachment
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import Finding
 from weave.api.text.ids import short_id
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.gossip.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
     AttachmentRecords,
@@ -29,13 +30,12 @@ from weave.controllers.containers.records import (
     ipam_owner_id,
     mark_labels_unknown,
 )
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.ipam.service import Reservation
 from weave.logs import fields
 from weave.model.addresses import IPInterface
-from weave.model.labels import LABELS_UNKNOWN
-from weave.model.withheld_labels import traefik_keys
+from weave.model.containers.labels import LABELS_UNKNOWN
+from weave.model.containers.withheld_labels import traefik_keys
 from weave.net.datapath import Datapath
 from weave.net.model import Attachment as KernelAttachment
 

@@ -7,11 +7,11 @@ Podman on demand. `unready_containers` is the one answer to whether a container 
 from collections.abc import Awaitable, Collection, Mapping, Sequence
 from pathlib import Path
 
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.hooks import Hook, QueryHook
-from weave.model.bridge_services import BridgeServices
-from weave.model.labels import Labels
-from weave.model.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer, Unready
+from weave.model.containers.bridge_services import BridgeServices
+from weave.model.containers.labels import Labels
+from weave.model.containers.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer, Unready
 
 
 class RuntimeInventory:

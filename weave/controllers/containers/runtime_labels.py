@@ -1,6 +1,6 @@
 """Apply the labels of Docker and Podman containers: select those for policy, and define the services they declare.
 
-    weave.service: "shop 80:8080 http:/health"      `weave.api.services` describes the syntax
+    weave.service: "shop 80:8080 http:/health"      `weave.api.traffic.services` describes the syntax
 
 The service gets an IP in each network of its containers. Clients reach only the backends in their own network, so two
 projects can use the same label.
@@ -13,18 +13,18 @@ from pathlib import PurePosixPath
 
 from weave.api import codes
 from weave.api.address_request import AddressRequest, DynamicIpRequest
-from weave.api.findings import THIS_HOST, ContainerRef, Finding
-from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
-from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding
+from weave.api.diagnosis.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
+from weave.api.monitoring.workloads import identify_workload
 from weave.api.text.ids import short_id
-from weave.api.via import FORWARDER_LABEL
-from weave.api.workloads import identify_workload
+from weave.api.traffic.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
+from weave.api.traffic.via import FORWARDER_LABEL
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
 from weave.logs import fields
 from weave.model.addresses import IPNetwork
-from weave.model.labels import (
+from weave.model.containers.labels import (
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     HAS_VOLUME,
@@ -36,8 +36,8 @@ from weave.model.labels import (
     is_label_key,
     is_label_value,
 )
-from weave.model.policy_labels import encode_policy_labels
-from weave.model.withheld_labels import MAX_TRAEFIK_LABELS, traefik_keys
+from weave.model.containers.policy_labels import encode_policy_labels
+from weave.model.containers.withheld_labels import MAX_TRAEFIK_LABELS, traefik_keys
 
 log = logging.getLogger("weave.containers")
 
@@ -49,7 +49,7 @@ DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[obje
 
 
 def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
-    """Return the labels of an attachment, including those that stay on its host (`weave.model.withheld_labels`)."""
+    """Return the labels of an attachment, including those that stay on its host (`weave.model.containers.withheld_labels`)."""
     traefik = {key: labels[key] for key in sorted(traefik_keys(labels)) if is_label_value(labels[key])}
     if len(traefik) > MAX_TRAEFIK_LABELS:
         labels, traefik = {**labels, LABELS_UNKNOWN: "true"}, {}

@@ -38,10 +38,10 @@ from weave.netlink.codec import Message, encode_message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NETLINK_NO_ENOBUFS, SOL_NETLINK
 from weave.netlink.messages import set_link_up
-from weave.netlink.packet_log import bind_log_group
-from weave.netlink.packet_queue import bind_queue
+from weave.netlink.netfilter.packet_log import bind_log_group
+from weave.netlink.netfilter.packet_queue import bind_queue
 from weave.nft.routing import DNS_FALLBACK_PRIORITY, DNS_FALLBACK_TABLE, RESOLVER_REPLIES
-from weave.system.sockets import set_buffer_size
+from weave.system.linux.sockets import set_buffer_size
 
 log = logging.getLogger("weave.networks")
 

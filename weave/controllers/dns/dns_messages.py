@@ -12,7 +12,7 @@ from typing import Any
 
 from weave import wire
 from weave.dns.answer import ContainerView
-from weave.dns.replica import Row
+from weave.dns.records.replica import Row
 from weave.dns.resolved_names import ResolvedIp
 from weave.schema import BOOL, COUNT, PACKED_IP, Codec, binary, lenient, list_of, map_of, row, row_of
 

@@ -39,7 +39,7 @@ from weave.controllers.dns.dns_queues import DnsQueueServer, QueueSockets
 from weave.controllers.dns.dns_reply_log import ReplyLog, take_unsent_names
 from weave.dns.answer import ContainerView
 from weave.dns.limits import MARKER_POLL_S, ORPHAN_LIFETIME_S
-from weave.dns.replica import StoreReplica, StoreSettings
+from weave.dns.records.replica import StoreReplica, StoreSettings
 from weave.dns.reply_cache import NativeReplyCache
 from weave.dns.responder import Responder
 

@@ -16,11 +16,11 @@ import trio
 
 from weave.controllers.dns.dns_messages import Message, MessageReader, Status, StatusRequest, encode_message
 from weave.dns.limits import PROCESS_REPLY_TIMEOUT_S, PROCESS_START_TIMEOUT_S
-from weave.dns.replica import StoreSettings
+from weave.dns.records.replica import StoreSettings
 from weave.errors import EnvironmentFailure
-from weave.system.imports import package_identity
-from weave.system.pidfd import open_pidfd, send_signal
-from weave.system.sockets import is_socket_listening
+from weave.system.daemon.imports import package_identity
+from weave.system.linux.pidfd import open_pidfd, send_signal
+from weave.system.linux.sockets import is_socket_listening
 from weave.wire import WireError
 
 MODULE = "weave.controllers.dns.dns_process_main"

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from weave.system.imports import guard_imports, use_built_in_hashes
+from weave.system.daemon.imports import guard_imports, use_built_in_hashes
 
 if __name__ == "__main__":
     guard_imports()

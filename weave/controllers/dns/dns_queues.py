@@ -16,14 +16,14 @@ from select import POLLIN, poll
 
 from weave.controllers.dns.dns_ruleset import build_reply_packet, extract_udp_payload, is_from_loopback_to_remote_ip
 from weave.dns.answer import ContainerView
+from weave.dns.forwarder.relay import build_servfail
 from weave.dns.limits import MAX_QUEUED_QUERIES, QUEUE_BURST, QUEUE_DATAGRAM_BYTES
 from weave.dns.message import BadQuery, NotAQuery, parse_query
 from weave.dns.queue_cache import QueueCache, cache_key_suffix
-from weave.dns.relay import build_servfail
 from weave.dns.responder import Responder
 from weave.netlink.codec import encode_message, read_error, split_datagram
 from weave.netlink.constants import NLMSG_ERROR
-from weave.netlink.packet_queue import NF_ACCEPT, NF_DROP, QueuedPacket, read_queued_packets, set_verdict
+from weave.netlink.netfilter.packet_queue import NF_ACCEPT, NF_DROP, QueuedPacket, read_queued_packets, set_verdict
 
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 _DESTINATION = {4: slice(16, 20), 6: slice(24, 40)}

@@ -16,10 +16,10 @@ from weave.controllers.dns.dns_ruleset import extract_udp_payload
 from weave.dns.answer import ContainerView
 from weave.dns.limits import MAX_PARSED_REPLIES, MAX_STATUS_NAME_BYTES, REPLY_LOG_BURST_S, REPLY_LOG_CPU_SHARE
 from weave.dns.resolved_names import ResolvedIp, ResolvedNames
-from weave.model.dns_reply import parse_dns_reply
-from weave.model.domain_names import is_host_name
+from weave.model.dns.dns_reply import parse_dns_reply
+from weave.model.dns.domain_names import is_host_name
 from weave.netlink.codec import encode_message
-from weave.netlink.packet_log import RECEIVE_BYTES, parse_nflog_packets, unbind_log_group
+from weave.netlink.netfilter.packet_log import RECEIVE_BYTES, parse_nflog_packets, unbind_log_group
 from weave.nft.routing import RESOLVER_REPLIES
 
 _MESSAGE_ID = bytes(2)

@@ -22,7 +22,7 @@ from weave.model.addresses import IPAddress
 from weave.model.protocols import DNS_PORT, IPPROTO_UDP
 from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.constants import NLM_F_APPEND, NLM_F_CREATE
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     GENERIC,
     NFNL_SUBSYS_NFTABLES,
     NFT_MSG_DELRULE,

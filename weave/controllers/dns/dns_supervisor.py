@@ -24,8 +24,8 @@ from weave.controllers.dns.dns_messages import CloseQueue, OpenQueue, RecordUpda
 from weave.controllers.dns.dns_process_client import DnsProcessClient, DnsProcessFiles, encode_identity
 from weave.dns.answer import ContainerView
 from weave.dns.limits import MARKER_POLL_S, NAME_FETCH_TIMEOUT_S, PROCESS_CHECK_INTERVAL_S
-from weave.dns.record_store import RecordStore
-from weave.dns.replica import Row, export_rows, export_settings
+from weave.dns.records.record_store import RecordStore
+from weave.dns.records.replica import Row, export_rows, export_settings
 from weave.dns.resolved_names import ResolvedIp
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook

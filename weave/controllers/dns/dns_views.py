@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.dns.dns_intercept import InterceptedNamespace
 from weave.controllers.dns.dns_process_client import DnsProcessFiles, end_dns_process
@@ -26,7 +26,7 @@ from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook, QueryHook
 from weave.logs import fields
 from weave.model.addresses import IPAddress
-from weave.model.labels import COMPOSE_PROJECT
+from weave.model.containers.labels import COMPOSE_PROJECT
 from weave.net.model import Endpoint
 
 log = logging.getLogger("weave.networks")

@@ -13,7 +13,7 @@ from store import Store
 from store.changes import Change
 from weave.api import codes
 from weave.api.control import HostAddresses
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.component import Component, Stage
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.hosts.directory import FEATURE, HOSTS, MAX_ADDRESSES, HostDirectory, encode_addresses

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.api.presence import HostState
-from weave.api.vip import MAX_NICKNAME_CHARACTERS
+from weave.api.traffic.vip import MAX_NICKNAME_CHARACTERS
 from weave.controllers.presence.view import Hosts, Presence
 from weave.model.names import PeerName
 

@@ -17,8 +17,8 @@ import trio
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.endpoint_table import EndpointTable
-from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, key_to_mac
+from weave.controllers.containers.gossip.endpoint_table import EndpointTable
+from weave.controllers.containers.gossip.endpoints import CHANNEL, decode_endpoint, key_to_mac
 from weave.controllers.links.adopted_entries import AdoptedFdbEntries
 from weave.controllers.links.interface_proof import POLL_INTERVAL_S
 from weave.controllers.links.link_modes import CARRIES, LinkModeSelector, parse_reflexive_address

@@ -31,7 +31,7 @@ from weave.controllers.links.underlay import (
 )
 from weave.errors import RemoteError
 from weave.logs import fields
-from weave.mesh.identity import static_key_of
+from weave.mesh.keys.identity import static_key_of
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL
 from weave.mesh.views import ConnectionView, PeerView

@@ -24,7 +24,7 @@ from math import inf
 import trio
 
 from weave.controllers.component import Component
-from weave.controllers.containers.endpoints import MAC_BYTES
+from weave.controllers.containers.gossip.endpoints import MAC_BYTES
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh import channels

@@ -27,10 +27,10 @@ from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.lww import ChannelCodec, LwwMap, VersionedValue, versioned
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.defaults import EXTERN_OWNER_ID
-from weave.dns.entry import decode_name_entry, is_external_entry, is_invalid_container_ip, validate_dns_record
 from weave.dns.labels import is_valid_fqdn, qualify_name
-from weave.dns.own_domains import Target, is_own_name, parse_target, qualify_own_name
-from weave.dns.record_store import RecordStore
+from weave.dns.records.entry import decode_name_entry, is_external_entry, is_invalid_container_ip, validate_dns_record
+from weave.dns.records.own_domains import Target, is_own_name, parse_target, qualify_own_name
+from weave.dns.records.record_store import RecordStore
 from weave.errors import LocalError
 from weave.mesh import channels
 from weave.mesh.service import MeshService

@@ -20,12 +20,12 @@ from weave.api import codes
 from weave.api.presence import HostState
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
-from weave.controllers.containers.endpoints import CHANNEL
+from weave.controllers.containers.gossip.endpoints import CHANNEL
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.presence.view import Hosts, Presence
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.server import DnsConfig, DnsServer
 from weave.errors import EnvironmentFailure
 from weave.logs import fields

@@ -14,7 +14,7 @@ from weave.controllers.component import Component
 from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.dns.cluster.services import ClusterService, parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.errors import LocalError
 from weave.logs import fields
 from weave.wire import WireError

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.controllers.containers.addresses import AddressManager
+from weave.api.diagnosis.findings import Finding
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPNetwork

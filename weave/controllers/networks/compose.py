@@ -9,10 +9,10 @@ from hashlib import blake2s
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.services import ONE_OFF_LABEL
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.services import ONE_OFF_LABEL
 from weave.model.addresses import IPNetwork
-from weave.model.labels import HAS_VOLUME, compose_service_of
+from weave.model.containers.labels import HAS_VOLUME, compose_service_of
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 

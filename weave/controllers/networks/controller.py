@@ -4,17 +4,17 @@ from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
 from store import Store
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.networks import NetworkReport
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.dns.dns_views import DnsInterceptor
 from weave.controllers.networks.allocation_timeouts import AllocationTimeouts
 from weave.controllers.networks.compose import duplicate_volume_findings
-from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.networks.firewall.isolation import NetworkIsolation
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator

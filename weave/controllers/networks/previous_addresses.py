@@ -21,7 +21,7 @@ from store import Store
 from store.changes import Change, Delete, Put
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface

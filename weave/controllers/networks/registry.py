@@ -23,7 +23,7 @@ from shlex import quote
 
 from store import Store
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.networks import NetworkReport
 from weave.controllers.component import Component
 from weave.controllers.lww import ChannelCodec, PerPeerMap

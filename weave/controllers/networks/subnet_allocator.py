@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.controllers.containers.addresses import AddressManager
+from weave.api.diagnosis.findings import Finding
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkEntry, NetworkRegistry
 from weave.controllers.networks.spec import COMMON, HOST, SCOPE_OPTION, SUBNET_OPTION, NetworkOptions, NetworkSpec
 from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet

@@ -16,7 +16,7 @@ from math import inf
 
 import trio
 
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.presence.core import Probes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
@@ -27,7 +27,7 @@ from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6
 from weave.net.datapath import Datapath
 from weave.net.host.uplink import LanNeighbour
 from weave.net.model import Endpoint
-from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, attach_filter
+from weave.system.linux.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, attach_filter
 
 log = logging.getLogger("weave.presence")
 

@@ -12,9 +12,9 @@ from functools import partial
 
 import click
 
-from weave.api.check import CheckReport
+from weave.api.diagnosis.check import CheckReport
+from weave.api.diagnosis.severity import BROKEN
 from weave.api.networks import NetworkReport
-from weave.api.severity import BROKEN
 from weave.api.text.check import format_finding
 from weave.deployer.compose import data_guard, health, moves, places, preconditions
 from weave.deployer.compose.copies import MAX_FILES, Entry

@@ -4,8 +4,8 @@ from collections.abc import Set
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from weave.api.check import CheckReport, FindingReport
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.check import CheckReport, FindingReport
+from weave.api.diagnosis.severity import BROKEN
 from weave.deployer.compose.state import Container
 
 STABLE_S = 5.0

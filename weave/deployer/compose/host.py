@@ -22,9 +22,9 @@ from dataclasses import replace
 from itertools import batched
 from typing import Any
 
-from weave.api.check import CheckReport
+from weave.api.diagnosis.check import CheckReport
 from weave.api.replacements import Phase
-from weave.api.sites import ProxyReport
+from weave.api.traffic.sites import ProxyReport
 from weave.deployer.compose.host_file import list_file_uses
 from weave.deployer.compose.images.pins import canonicalize, parse_image
 from weave.deployer.compose.project import Model
@@ -45,7 +45,7 @@ from weave.deployer.compose.storage import Disk
 from weave.deployer.compose.updates import Update
 from weave.deployer.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
-from weave.model.deployments import LEASE_S, PROJECTS
+from weave.model.containers.deployments import LEASE_S, PROJECTS
 
 LOG_LINES = 20
 MAX_PATHS_PER_COMMAND = 250

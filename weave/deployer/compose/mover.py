@@ -22,8 +22,8 @@ from weave.deployer.compose.state import FILLED, HostState
 from weave.deployer.compose.storage import Disk
 from weave.deployer.ssh import OperatorShell
 from weave.errors import EnvironmentFailure
-from weave.model.deployments import LEASE_S
-from weave.model.labels import COMPOSE_PREFIX
+from weave.model.containers.deployments import LEASE_S
+from weave.model.containers.labels import COMPOSE_PREFIX
 from weave.system.progress import show_progress
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import product
 
+from weave.api.monitoring.workloads import endpoints_with_workloads
 from weave.api.networks import NetworkReport
-from weave.api.workloads import endpoints_with_workloads
 from weave.deployer.compose.host_file import LocalPath, list_file_uses, list_resources
 from weave.deployer.compose.places import Places
 from weave.deployer.compose.project import Model, Project

@@ -12,7 +12,7 @@ from typing import Any, TypedDict
 
 from weave.deployer.compose.host_file import COPIES, DIGEST_LABEL, list_file_uses, list_resources
 from weave.deployer.compose.project import Model, unescape
-from weave.model.deployments import scale_of
+from weave.model.containers.deployments import scale_of
 
 PIN_KEY = "x-weave-pin"
 """The key of a pinned service that says where its image is from."""

@@ -7,12 +7,12 @@ confirms the first change of a network's driver by writing `driver: weave`.
 import re
 from collections.abc import Collection, Iterator, Mapping
 
-from weave.api.ignored_labels import find_misspelt_policy_labels
-from weave.api.sites import SITE_LABEL, is_traefik_enabled
+from weave.api.diagnosis.ignored_labels import find_misspelt_policy_labels
+from weave.api.traffic.sites import SITE_LABEL, is_traefik_enabled
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.state import HostState
 from weave.model.addresses import IPNetwork, ip_network, is_address
-from weave.model.policy_labels import POLICY_LABELS
+from weave.model.containers.policy_labels import POLICY_LABELS
 from weave.traffic.sites.traefik.access_control import find_login_typo, has_login_for_site_label
 
 _BRIDGE_OPTION = "com.docker.network.bridge."

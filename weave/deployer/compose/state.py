@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from weave.api.report import Report
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release, as_path, is_data_mount, is_path
-from weave.model.deployments import release_of
-from weave.model.labels import COMPOSE_SERVICE
+from weave.model.containers.deployments import release_of
+from weave.model.containers.labels import COMPOSE_SERVICE
 
 MISSING, EMPTY, FILLED = "missing", "empty", "filled"
 """What a path or a volume contains. A file is described by its SHA-256."""

@@ -12,7 +12,7 @@ from itertools import batched
 
 from weave.deployer.compose.moves import Storage, Survey
 from weave.deployer.ssh import LONG_STEP_TIMEOUT_S, Host
-from weave.model.labels import COMPOSE_PROJECT
+from weave.model.containers.labels import COMPOSE_PROJECT
 
 MIN_READ_BYTES_PER_S = 1 << 20
 """The speed of the slowest disk for which a checksum's timeout suffices."""

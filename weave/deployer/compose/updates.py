@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import ceil
 
-from weave.api.services import LABEL
-from weave.api.sites import SITE_LABEL
+from weave.api.traffic.services import LABEL
+from weave.api.traffic.sites import SITE_LABEL
 from weave.deployer.compose import places
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release

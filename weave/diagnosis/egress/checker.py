@@ -8,14 +8,15 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.controllers.rpc import Body, RpcChannel
+from weave.diagnosis.checks.vip_check import DEADLINE_S, MAX_ADDRESSES
 from weave.diagnosis.egress.gateway import handle_gateway_request, has_default_route, read_snat_source
-from weave.diagnosis.findings.egress import EgressProbes, describe_rule, locate_egress_fault
-from weave.diagnosis.findings.packets import ANSWERED, STALLED
+from weave.diagnosis.findings.paths.egress import EgressProbes, describe_rule, locate_egress_fault
+from weave.diagnosis.findings.paths.packets import ANSWERED, STALLED
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.judge.path_verdict import PORT_RULES, list_faults
-from weave.diagnosis.prober import ContainerProber
+from weave.diagnosis.paths.prober import ContainerProber
 from weave.diagnosis.results import HTTP_PROXY_PORT, TwoWayTrace
 from weave.diagnosis.status import EgressIp, Peer, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, find_bridge_endpoint, named_endpoint_at
@@ -23,10 +24,9 @@ from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.messages import decode_address
 from weave.diagnosis.trace.path import TracedFlow, traces_to_run_on_gateway
 from weave.diagnosis.trace.tracer import Tracer
-from weave.diagnosis.vip_check import DEADLINE_S, MAX_ADDRESSES
 from weave.errors import WeaveError
 from weave.model.addresses import ip_address
-from weave.nft.egress_probes import DESTINATIONS, LAN_PORT, PORT
+from weave.nft.rules.egress_probes import DESTINATIONS, LAN_PORT, PORT
 from weave.system.concurrency import gather
 from weave.wire import Plain
 

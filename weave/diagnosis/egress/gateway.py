@@ -17,16 +17,16 @@ import trio
 
 from weave.controllers.rpc import Body
 from weave.defaults import MAX_PORT
-from weave.diagnosis.capture import MAX_MARKS
-from weave.diagnosis.findings.host import hosts_by_underlay_ip, local_underlay_ips
+from weave.diagnosis.findings.hosts.host import hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.gather import interfaces, kernel
+from weave.diagnosis.paths.capture import MAX_MARKS
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import egress_ip_of, endpoint_at
 from weave.diagnosis.trace.messages import decode_address
 from weave.model.addresses import IPAddress, ip_address
-from weave.nft.egress_probes import DESTINATIONS, SETS, parse_record
 from weave.nft.hooks import EGRESS
 from weave.nft.kernel import host_nftables
+from weave.nft.rules.egress_probes import DESTINATIONS, SETS, parse_record
 from weave.wire import Plain, expect_int, expect_list
 
 

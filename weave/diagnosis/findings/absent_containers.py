@@ -4,10 +4,10 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.findings.policy_coverage import list_containers_outside_weave
-from weave.model.labels import compose_service_of
-from weave.model.runtime_containers import RuntimeContainer
+from weave.model.containers.labels import compose_service_of
+from weave.model.containers.runtime_containers import RuntimeContainer
 
 
 def absent_container_findings(

@@ -4,10 +4,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.api.text.ids import SHORT_CHARACTERS
-from weave.api.via import FORWARDER_PREFIX
+from weave.api.traffic.via import FORWARDER_PREFIX
 from weave.diagnosis.facts import ContainerFacts, ListeningSocket, SpoofedSource
 from weave.diagnosis.status import DnsRecord, RouterStatus
 from weave.model.addresses import IPAddress, IPInterface

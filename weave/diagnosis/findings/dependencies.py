@@ -8,12 +8,12 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from weave.api import codes
-from weave.api.findings import ContainerRef, Finding
-from weave.api.flows import INVALID_PACKET, FlowReport
+from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.monitoring.flows import INVALID_PACKET, FlowReport
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import ip_address
-from weave.model.runtime_containers import Unready
+from weave.model.containers.runtime_containers import Unready
 
 FAILURES = (
     codes.CONTAINER_NOT_RUNNING,

@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from shlex import quote
 
 from weave.api import codes
-from weave.api.findings import Finding, NameLookup, Qualifier
+from weave.api.diagnosis.findings import Finding, NameLookup, Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.diagnosis.facts import DOCKER_DNS, RouteLookup
-from weave.diagnosis.findings.host import local_underlay_ips
+from weave.diagnosis.findings.hosts.host import local_underlay_ips
 from weave.diagnosis.firewall.required_flows import (
     MAX_COMMANDS,
     RequiredFlow,
@@ -22,9 +22,9 @@ from weave.diagnosis.firewall.required_flows import (
 )
 from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.model.addresses import IPAddress, int_to_address, ip_address, is_address
-from weave.model.labels import COMPOSE_PROJECT
+from weave.model.containers.labels import COMPOSE_PROJECT
+from weave.model.dns.resolv_conf import parse_name_servers
 from weave.model.protocols import DNS_PORT
-from weave.model.resolv_conf import parse_name_servers
 from weave.nft.foreign.evaluator import TracedPacket
 from weave.nft.foreign.ruleset import FirewallRuleset
 

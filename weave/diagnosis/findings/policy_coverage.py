@@ -6,14 +6,14 @@ from typing import Any
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding, Qualifier
-from weave.api.ignored_labels import find_ignored_keys, ignored_label_finding
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.ignored_labels import find_ignored_keys, ignored_label_finding
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, named_endpoint_at
 from weave.model.addresses import ip_address
-from weave.model.policy_labels import ALLOW_LABEL, read_policy_labels
-from weave.model.runtime_containers import RuntimeContainer
+from weave.model.containers.policy_labels import ALLOW_LABEL, read_policy_labels
+from weave.model.containers.runtime_containers import RuntimeContainer
 from weave.netlink.replies import NetworkDevice
 
 MAX_LISTED = 3

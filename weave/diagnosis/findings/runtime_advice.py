@@ -6,9 +6,9 @@ The catalogue's fixes are for `weave attach`. Kubernetes, Docker and Podman conf
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.trace.endpoints import TraceEndpoint
-from weave.model.labels import compose_service_of
+from weave.model.containers.labels import compose_service_of
 
 DRIVER_PREFIXES = ("docker:", "podman/")
 """The prefixes of the attachments that weave's network drivers create."""

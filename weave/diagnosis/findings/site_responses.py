@@ -17,9 +17,9 @@ from typing import NamedTuple
 from urllib.parse import quote, urljoin, urlsplit
 
 from weave.api import codes
-from weave.api.findings import ContainerRef, Finding, Qualifier
-from weave.api.site_proxies import LocalProxy, ProxiedSite
-from weave.api.sites import PROVIDER_URL, normalise_host_name
+from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.site_proxies import LocalProxy, ProxiedSite
+from weave.api.traffic.sites import PROVIDER_URL, normalise_host_name
 from weave.model.addresses import IPAddress
 
 HTTP_PORT, HTTPS_PORT, DASHBOARD_PORT = 80, 443, 8080

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import ContainerRef, Finding, Qualifier
-from weave.api.sites import BackendState, SiteBackendReport, SiteReport, SitesReport
+from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
+from weave.api.traffic.sites import BackendState, SiteBackendReport, SiteReport, SitesReport
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import IPAddress, ip_address
 

@@ -7,7 +7,7 @@ program's configuration. The built-in chains of iptables, `DOCKER-USER` and all 
 from dataclasses import replace
 from typing import NamedTuple
 
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.nft.foreign.evaluator import FirewallDrop
 from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset
 

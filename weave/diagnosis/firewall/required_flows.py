@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, MODE_WIREGUARD, PLAIN, LinkCondition
 from weave.diagnosis.categories import LIMIT
 from weave.diagnosis.facts import RouteLookup

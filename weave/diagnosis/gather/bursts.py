@@ -21,7 +21,7 @@ import trio
 from weave.diagnosis.facts import ProbeBurstResult
 from weave.diagnosis.gather.probes import build_echo_request
 from weave.model.addresses import IPAddress
-from weave.system.sockets import set_buffer_size
+from weave.system.linux.sockets import set_buffer_size
 
 SMALL, LARGE, MIN_BURST = 60, 5, 24
 BURST = 96

@@ -13,13 +13,13 @@ from itertools import islice, product
 
 import trio
 
-from weave.api.check import HopKind
+from weave.api.diagnosis.check import HopKind
 from weave.diagnosis.facts import SpoofedSource
-from weave.diagnosis.findings.packets import ANSWERED, REFUSED
+from weave.diagnosis.findings.paths.packets import ANSWERED, REFUSED
 from weave.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.protocols import ETHERNET_BYTES
-from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, Instruction, attach_filter
+from weave.system.linux.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, Instruction, attach_filter
 
 ETH_P_ALL = 3
 MAX_BYTES = 256

@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 
 import trio
 
-from weave.api.http1 import InvalidResponseError, NoResponseError, encode_request
-from weave.api.http_client import fetch_head
+from weave.api.http.http1 import InvalidResponseError, NoResponseError, encode_request
+from weave.api.http.http_client import fetch_head
 from weave.diagnosis.findings.site_responses import HttpResponse, Page, covers_host_name
 from weave.diagnosis.gather.probes import set_probe_ttl
 from weave.model.addresses import IPAddress

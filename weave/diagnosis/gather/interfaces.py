@@ -11,7 +11,7 @@ from weave.net.host import inspection
 from weave.net.host.namespace import namespace
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice
-from weave.system.netns import run_on_new_thread, setns_and_run
+from weave.system.linux.netns import run_on_new_thread, setns_and_run
 
 
 def scan_containers[T](

@@ -22,21 +22,22 @@ from weave.diagnosis.facts import (
     RouteLookup,
     interface_forwarding_sysctl,
 )
-from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL
+from weave.diagnosis.findings.hosts.host import BRIDGE_NF_CALL, EXTERNAL
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
 from weave.net.host import inspection
-from weave.netlink import conntrack, messages, policy_routing, sock_diag
+from weave.netlink import messages, policy_routing, sock_diag
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
+from weave.netlink.netfilter import conntrack
 from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
 from weave.nft.foreign.reader import read_ruleset
 from weave.nft.foreign.ruleset import FirewallRuleset
 from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET
 from weave.nft.kernel import Nftables
 from weave.nft.marks import VIA_EGRESS_IP
-from weave.system.proc_net import (
+from weave.system.linux.proc_net import (
     TCP_CLOSE_WAIT,
     TCP_ESTABLISHED,
     TCP_LISTEN,

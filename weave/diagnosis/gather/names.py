@@ -24,7 +24,7 @@ from weave.diagnosis.gather.probes import set_probe_ttl
 from weave.model.addresses import IPAddress, ip_address
 from weave.nft.hooks import ADMISSION, DNS_DENIED_SETS
 from weave.nft.kernel import host_nftables
-from weave.system.procfs import list_pids
+from weave.system.linux.procfs import list_pids
 from weave.system.readings import read_text
 from weave.system.shared_readings import read_once
 

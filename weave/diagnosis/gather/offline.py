@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from weave.diagnosis.facts import HostFacts
-from weave.diagnosis.findings.offline import status_without_router
+from weave.diagnosis.findings.hosts.offline import status_without_router
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.gather.process import read_disk_facts
 from weave.diagnosis.status import Bridge, RouterStatus

@@ -18,14 +18,14 @@ from struct import Struct, pack
 
 import trio
 
-from weave.diagnosis.findings.packets import ANSWERED, REFUSED, STALLED, UNROUTABLE
+from weave.diagnosis.findings.paths.packets import ANSWERED, REFUSED, STALLED, UNROUTABLE
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.protocols import DNS_PORT
-from weave.netlink.conntrack import FiveTuple
+from weave.netlink.netfilter.conntrack import FiveTuple
 from weave.nft.hooks import PROBE_TTLS
 from weave.nft.marks import LAN_PROBE
 from weave.system.checksum import with_checksum
-from weave.system.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
+from weave.system.linux.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
 
 SMALL_SEGMENT_BYTES = 256
 """A payload that fits into every MTU, but exceeds what a filter for oversized SYNs accepts."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from weave.diagnosis.facts import DiskFacts, ProcessFacts
-from weave.system.procfs import list_pids, read_process_file
+from weave.system.linux.procfs import list_pids, read_process_file
 from weave.system.readings import read_text
 from weave.system.shared_readings import read_once
 

@@ -4,13 +4,13 @@ import os
 from contextlib import suppress
 from itertools import islice
 
-from weave.diagnosis.findings.traffic import WaitingConnection, parse_waiting_connections
+from weave.diagnosis.findings.paths.traffic import WaitingConnection, parse_waiting_connections
 from weave.diagnosis.gather.kernel import list_busy_tcp_tables, read_counters, read_sysctls
-from weave.netlink.conntrack import FiveTuple
+from weave.netlink.netfilter.conntrack import FiveTuple
 from weave.nft.foreign.reader import read_ruleset
+from weave.system.linux.tcp_sockets import read_tcp_sockets
 from weave.system.readings import THREAD_NET, read_text
 from weave.system.shared_readings import read_once
-from weave.system.tcp_sockets import read_tcp_sockets
 
 MAX_SOCKETS = 10_000
 """The number of TCP sockets that are read per IP version."""

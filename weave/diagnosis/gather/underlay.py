@@ -17,7 +17,7 @@ from weave.model.addresses import IPAddress, ip_address, ip_network, mac_bytes
 from weave.net.host import inspection
 from weave.netlink.connection import Netlink
 from weave.netlink.qdiscs import Qdisc, dump_qdiscs, read_qdisc
-from weave.netlink.xfrm import REQID
+from weave.netlink.tunnels.xfrm import REQID
 from weave.system.readings import run_command
 from weave.system.shared_readings import read_once
 

@@ -9,13 +9,14 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
-from weave.api.site_proxies import LocalProxy
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.site_proxies import LocalProxy
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, RpcChannel
+from weave.diagnosis.checks.network_check import TIMEOUT_S
 from weave.diagnosis.findings.dependencies import PROXY_FAULTS
-from weave.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, local_underlay_ips
+from weave.diagnosis.findings.hosts.host import EXTERNAL, hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
 from weave.diagnosis.findings.sites import list_proxy_ips
 from weave.diagnosis.gather import kernel
@@ -26,10 +27,9 @@ from weave.diagnosis.ingress.frontends import HostPort
 from weave.diagnosis.ingress.messages import Scope
 from weave.diagnosis.ingress.ports import PortProber
 from weave.diagnosis.ingress.sites import SiteProber
-from weave.diagnosis.network_check import TIMEOUT_S
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe
-from weave.diagnosis.path_check import PathChecker
-from weave.diagnosis.startup_check import StartupChecker
+from weave.diagnosis.paths.path_check import PathChecker
+from weave.diagnosis.paths.startup_check import StartupChecker
 from weave.diagnosis.status import Peer, RouterStatus
 from weave.diagnosis.trace.endpoints import LAN, THIS_HOST, endpoint_at, is_external_source
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
@@ -38,8 +38,8 @@ from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import WeaveError
 from weave.features.flows.probes import ProbeLog
 from weave.model.addresses import IPAddress, ip_address, is_address, join_host_port, parse_address
-from weave.model.foreign_interfaces import ForeignInterface
-from weave.model.runtime_containers import RuntimeContainer
+from weave.model.containers.foreign_interfaces import ForeignInterface
+from weave.model.containers.runtime_containers import RuntimeContainer
 from weave.system.concurrency import gather
 from weave.wire import Plain
 

@@ -8,10 +8,10 @@ from functools import partial
 
 import trio
 
-from weave.api.findings import Finding
-from weave.diagnosis.findings.packets import ANSWERED
+from weave.api.diagnosis.findings import Finding
+from weave.diagnosis.findings.paths.packets import ANSWERED
 from weave.diagnosis.gather.probes import open_probe_at_port
-from weave.diagnosis.prober import send_probes
+from weave.diagnosis.paths.prober import send_probes
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint
 from weave.diagnosis.trace.kernel_reader import KernelStateReader

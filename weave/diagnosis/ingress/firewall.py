@@ -4,9 +4,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.facts import HostNetnsFacts
-from weave.diagnosis.findings.host import forwarding_findings
+from weave.diagnosis.findings.hosts.host import forwarding_findings
 from weave.diagnosis.firewall.explanation import describe_drop
 from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import forward_hooks

@@ -4,14 +4,14 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from weave.api.services import ServicePort, ServiceReport, parse_port
-from weave.api.site_proxies import LocalProxy
+from weave.api.diagnosis.site_proxies import LocalProxy
+from weave.api.traffic.services import ServicePort, ServiceReport, parse_port
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.path import TracedFlow
 from weave.model.addresses import IPAddress, ip_address, join_host_port
-from weave.model.foreign_interfaces import ForeignInterface
-from weave.model.runtime_containers import PublishedPort, RuntimeContainer
+from weave.model.containers.foreign_interfaces import ForeignInterface
+from weave.model.containers.runtime_containers import PublishedPort, RuntimeContainer
 
 MIN_RANGE_PORTS = 5
 """A runtime lists each port of a range. This many consecutive ports count as a range."""

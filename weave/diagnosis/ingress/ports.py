@@ -21,15 +21,14 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.check import HopKind
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.check import HopKind
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.rpc import Body, RpcChannel
 from weave.defaults import MAX_PORT
-from weave.diagnosis.capture import NatTarget, find_dnat_target
 from weave.diagnosis.facts import ListeningSocket
-from weave.diagnosis.findings.host import EXTERNAL, local_underlay_ips
-from weave.diagnosis.findings.packets import ANSWERED, REFUSED, verdict_from_probe_outcomes
+from weave.diagnosis.findings.hosts.host import EXTERNAL, local_underlay_ips
+from weave.diagnosis.findings.paths.packets import ANSWERED, REFUSED, verdict_from_probe_outcomes
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter
 from weave.diagnosis.gather.interfaces import list_uplinks
@@ -38,8 +37,9 @@ from weave.diagnosis.ingress.firewall import InboundPath
 from weave.diagnosis.ingress.frontends import HostPort
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.observations import IngressProbe
-from weave.diagnosis.path_check import PathChecker
-from weave.diagnosis.prober import send_probes
+from weave.diagnosis.paths.capture import NatTarget, find_dnat_target
+from weave.diagnosis.paths.path_check import PathChecker
+from weave.diagnosis.paths.prober import send_probes
 from weave.diagnosis.results import CapturePoint, HopPacketCounts
 from weave.diagnosis.status import PeerLink, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, find_bridge_endpoint, named_endpoint_at

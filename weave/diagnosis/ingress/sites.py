@@ -9,9 +9,9 @@ from math import inf
 import trio
 
 from weave.api import codes
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.api.errors import NotFound
-from weave.api.findings import Finding, Qualifier
-from weave.api.site_proxies import LocalProxy, ProxiedSite, SiteBackend
 from weave.diagnosis.findings.site_responses import (
     HTTPS_PORT,
     MAX_REDIRECTS,

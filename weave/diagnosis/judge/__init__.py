@@ -1,5 +1,5 @@
 """The judge: one pure function from the observations of `weave check` to its result (`verdict.judge`). No I/O.
 
 The judge compares observations with each other, and records what it finds as qualifiers of the findings.
-`weave.api.severity` has the rules that turn the qualifiers into a severity.
+`weave.api.diagnosis.severity` has the rules that turn the qualifiers into a severity.
 """

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.check import PACKETS
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.check import PACKETS
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.reassessment import LOSSES_BEYOND_GATEWAY

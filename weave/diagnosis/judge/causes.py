@@ -7,11 +7,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.absence import assumes_absence, defer_fix
-from weave.api.check import LABELS, PACKETS, pluralise
 from weave.api.codes.symptoms import CONTAINER_OUTAGES, ROUTING_OUTAGES
-from weave.api.findings import Basis, Finding, Qualifier
-from weave.api.severity import NOTE, is_broken, severity_of
+from weave.api.diagnosis.absence import assumes_absence, defer_fix
+from weave.api.diagnosis.check import LABELS, PACKETS, pluralise
+from weave.api.diagnosis.findings import Basis, Finding, Qualifier
+from weave.api.diagnosis.severity import NOTE, is_broken, severity_of
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.categories import FILTER, LIMIT, MTU, QUEUE
 from weave.diagnosis.judge.host_names import HOST_SEPARATOR

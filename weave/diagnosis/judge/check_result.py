@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.check import PACKETS
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import is_broken
+from weave.api.diagnosis.check import PACKETS
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import is_broken
 from weave.diagnosis.judge.causes import merge_findings
 from weave.diagnosis.judge.path_findings import path_findings
 from weave.diagnosis.judge.path_verdict import (

@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import ContainerRef, Finding, Qualifier
-from weave.api.severity import is_broken
-from weave.api.subjects import Directory
+from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.severity import is_broken
+from weave.api.diagnosis.subjects import Directory
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.findings.dependencies import FAILURES, MAX_LISTED, SUSPECTS, WAITING, list_proxy_failures
 from weave.diagnosis.judge.causes import as_cause_of

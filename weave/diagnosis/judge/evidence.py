@@ -7,8 +7,8 @@ failure was observed where the setting would cause one, or if nothing uses what 
 from collections.abc import Collection, Sequence
 
 from weave.api import codes
-from weave.api.findings import Basis, Finding, Qualifier
-from weave.api.severity import NOTE, is_broken, severity_of
+from weave.api.diagnosis.findings import Basis, Finding, Qualifier
+from weave.api.diagnosis.severity import NOTE, is_broken, severity_of
 from weave.diagnosis.categories import LIMIT, MTU, QUEUE
 from weave.diagnosis.judge.causes import LINK
 from weave.diagnosis.observations import NetworkUsage

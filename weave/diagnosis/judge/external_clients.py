@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import OK, is_broken, severity_of
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import OK, is_broken, severity_of
 from weave.diagnosis.judge.path_verdict import HOST_STEPS
 from weave.diagnosis.results import ProbeResult, TwoWayTrace
 from weave.model.addresses import IPAddress

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import replace
 
-from weave.api.findings import THIS_HOST, Finding
+from weave.api.diagnosis.findings import THIS_HOST, Finding
 
 HOST_SEPARATOR = ", "
 """Separates the hosts of a merged finding."""

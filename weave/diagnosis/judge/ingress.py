@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Basis, Finding, Qualifier, Subject
-from weave.api.severity import BROKEN, WARNING, severity_of
+from weave.api.diagnosis.findings import Basis, Finding, Qualifier, Subject
+from weave.api.diagnosis.severity import BROKEN, WARNING, severity_of
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.findings.dependencies import PROXY_FAULTS
 from weave.diagnosis.observations import IngressProbe, SiteObservations

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.path_findings import LISTENER_FAULTS
 from weave.diagnosis.judge.path_verdict import SILENT_UDP, list_problems, probes_that_decide_verdict

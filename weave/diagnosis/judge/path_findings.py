@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.check import PACKETS
-from weave.api.findings import Basis, Finding, Qualifier
-from weave.api.severity import OK, is_broken, severity_of
+from weave.api.diagnosis.check import PACKETS
+from weave.api.diagnosis.findings import Basis, Finding, Qualifier
+from weave.api.diagnosis.severity import OK, is_broken, severity_of
 from weave.diagnosis.categories import FILTER, LIMIT, QUEUE
-from weave.diagnosis.findings.packets import SIZE
+from weave.diagnosis.findings.paths.packets import SIZE
 from weave.diagnosis.judge.causes import LINK, as_cause_of
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,

@@ -6,8 +6,8 @@ A path works only if every port that the destination serves works.
 from collections.abc import Iterable
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import OK, is_broken, severity_of
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import OK, is_broken, severity_of
 from weave.diagnosis.results import PathCheckResult, ProbeResult
 
 QUALITY = "quality"

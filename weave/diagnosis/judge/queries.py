@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.path_verdict import probes_that_decide_verdict
 from weave.diagnosis.observations import QueryObservations

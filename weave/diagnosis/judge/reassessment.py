@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.check import PACKETS
-from weave.api.findings import Basis, Finding, FindingType, Qualifier
-from weave.api.severity import OK, is_broken, severity_of
-from weave.diagnosis.findings.packets import SIZE
+from weave.api.diagnosis.check import PACKETS
+from weave.api.diagnosis.findings import Basis, Finding, FindingType, Qualifier
+from weave.api.diagnosis.severity import OK, is_broken, severity_of
+from weave.diagnosis.findings.paths.packets import SIZE
 from weave.diagnosis.judge.causes import merge_findings
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.check import CheckReport
-from weave.api.findings import Finding, Qualifier
-from weave.api.severity import NOTE, WARNING, is_broken, severity_of
-from weave.api.subjects import Directory, Evaluation
+from weave.api.diagnosis.check import CheckReport
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.severity import NOTE, WARNING, is_broken, severity_of
+from weave.api.diagnosis.subjects import Directory, Evaluation
 from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
 from weave.diagnosis.judge.causes import (
     link_host_findings,

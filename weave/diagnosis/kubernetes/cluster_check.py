@@ -10,25 +10,25 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.text.formatting import abbreviate_list
-from weave.api.virtual_servers import VirtualServer
-from weave.diagnosis.address_check import AddressChecker, flows_for_service_ports
 from weave.diagnosis.firewall.owners import has_foreign_policy_controller
 from weave.diagnosis.judge.addresses import first_unintended_path_fault
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.kubernetes import has_reached_pod, is_allowed_by_policy, pod_network_findings
 from weave.diagnosis.kubernetes.service_check import KubeServiceChecker
 from weave.diagnosis.kubernetes.services import MAX_LISTED, KubeService, resolve_cluster_ip
-from weave.diagnosis.path_check import MAX_SERVICES, PathChecker
+from weave.diagnosis.paths.address_check import AddressChecker, flows_for_service_ports
+from weave.diagnosis.paths.path_check import MAX_SERVICES, PathChecker
+from weave.diagnosis.paths.startup_check import StartupChecker
 from weave.diagnosis.results import PathCheckResult
-from weave.diagnosis.startup_check import StartupChecker
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.endpoints import EndpointPairs, TraceEndpoint, endpoint_at
 from weave.diagnosis.trace.path import ANY_FLOW, TracedFlow
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import WeaveError
-from weave.model.labels import pod_key_of
+from weave.model.containers.labels import pod_key_of
 from weave.model.protocols import DNS_PORT
 from weave.nft.foreign.reader import read_ruleset
 from weave.system.concurrency import gather

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.kubernetes.services import KubeService, find_endpoint_fault, resolve_cluster_ip
 from weave.diagnosis.trace.endpoints import EndpointKind, EndpointPairs, TraceEndpoint
 from weave.diagnosis.trace.path import TracedFlow

@@ -5,9 +5,9 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.text.formatting import abbreviate_list
-from weave.api.virtual_servers import VirtualServer
 from weave.diagnosis.trace.path import TracedFlow
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
 from weave.model.addresses import IPAddress, ip_address, is_address

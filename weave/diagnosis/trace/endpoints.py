@@ -11,21 +11,21 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from weave.api import codes
+from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.diagnosis.trace import TraceEndpointReport
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.errors import NotFound
-from weave.api.findings import ContainerRef, Finding
-from weave.api.services import ServiceReport, find_service
+from weave.api.monitoring.workloads import identify_workload
 from weave.api.text.names import explain_unknown_name
-from weave.api.trace import TraceEndpointReport
-from weave.api.via import FORWARDER_PREFIX
-from weave.api.virtual_servers import VirtualServer
-from weave.api.workloads import identify_workload
+from weave.api.traffic.services import ServiceReport, find_service
+from weave.api.traffic.via import FORWARDER_PREFIX
 from weave.defaults import EXTERN_OWNER_ID
 from weave.diagnosis.findings.containers import container_display_name, sort_aliases_last
-from weave.diagnosis.findings.host import hosts_by_underlay_ip, local_underlay_ips
+from weave.diagnosis.findings.hosts.host import hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.status import DnsStatus, EgressIp, Endpoint, PeerLink, RouterStatus
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address, strip_zone_id, unmap_ipv4
-from weave.model.labels import namespace_and_pod_name, pod_key_of
+from weave.model.containers.labels import namespace_and_pod_name, pod_key_of
 from weave.model.networks import most_specific_subnet
 
 THIS_HOST = "host"

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
-from weave.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL, bridge_port_findings
+from weave.diagnosis.findings.hosts.host import BRIDGE_NF_CALL, EXTERNAL, bridge_port_findings
 from weave.diagnosis.firewall.explanation import build_mark_accept_command, describe_rule
 from weave.diagnosis.firewall.owners import defer_to_chain_owner
 from weave.diagnosis.firewall.required_flows import (

@@ -10,9 +10,9 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.check import HopKind
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.check import HopKind
+from weave.api.diagnosis.findings import Finding
 from weave.api.report import MODE_SLEEVE
 from weave.config.settings import Settings
 from weave.controllers.containers.lifecycle import AttachmentManager
@@ -43,7 +43,7 @@ from weave.diagnosis.trace.path import PathKernelState, TracedFlow
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.flows.probes import Probe, ProbeLog, any_destination_of
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.model.protocols import DNS_PORT
 from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async

@@ -16,10 +16,10 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from weave.api import codes
-from weave.api.check import LABELS, HopKind
-from weave.api.findings import Basis, ContainerRef, Finding, NameLookup, Qualifier
-from weave.api.severity import NOTE, OK, as_reported, severity_of
-from weave.api.trace import SYMBOLS
+from weave.api.diagnosis.check import LABELS, HopKind
+from weave.api.diagnosis.findings import Basis, ContainerRef, Finding, NameLookup, Qualifier
+from weave.api.diagnosis.severity import NOTE, OK, as_reported, severity_of
+from weave.api.diagnosis.trace import SYMBOLS
 from weave.defaults import MAX_PORT
 from weave.diagnosis.facts import ComparedHostSettings
 from weave.diagnosis.results import CapturePoint, HopPacketCounts, ProbeResult

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, field, replace
 
-from weave.api.findings import Finding
-from weave.api.services import find_port
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.services import find_port
 from weave.defaults import MAX_PORT
 from weave.diagnosis.facts import (
     ContainerFacts,
@@ -13,7 +13,7 @@ from weave.diagnosis.facts import (
     TcAndXfrmState,
     nsenter_prefix,
 )
-from weave.diagnosis.findings.host import hosts_by_underlay_ip
+from weave.diagnosis.findings.hosts.host import hosts_by_underlay_ip
 from weave.diagnosis.status import EgressIp, PeerLink, RouterStatus
 from weave.diagnosis.trace.endpoints import (
     TraceEndpoint,
@@ -25,7 +25,7 @@ from weave.diagnosis.trace.endpoints import (
 )
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.net.model import ContainerLinkState, NextHop
 from weave.nft.foreign.evaluator import TracedPacket
 

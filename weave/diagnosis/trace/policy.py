@@ -11,7 +11,7 @@ import trio
 
 from weave.api import codes
 from weave.api.client import Client, NotRunning, Unreachable
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.findings.names import ResolvConf, fqdn_policy_resolver_findings
 from weave.diagnosis.gather.process import read_process_facts
@@ -20,7 +20,7 @@ from weave.diagnosis.trace.endpoints import TraceEndpoint
 from weave.diagnosis.trace.path import TracedFlow
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.model.addresses import IPAddress
-from weave.model.labels import Labels
+from weave.model.containers.labels import Labels
 from weave.nft.admission import has_policy_admission_table
 
 TIMEOUT_S = 1.0

@@ -10,10 +10,10 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
-from weave.api.trace import TraceReport
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.trace import TraceReport
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.diagnosis.findings.host import hosts_by_underlay_ip
+from weave.diagnosis.findings.hosts.host import hosts_by_underlay_ip
 from weave.diagnosis.gather.interfaces import read_host_addresses
 from weave.diagnosis.judge.path_verdict import list_problems
 from weave.diagnosis.observations import ConnectionObservations
@@ -39,7 +39,7 @@ from weave.diagnosis.trace.published_path import (
 from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPInterface, is_address, join_host_port, parse_address
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from weave.api.trace import PublishedConnectionReport
-from weave.diagnosis.findings.host import EXTERNAL
+from weave.api.diagnosis.trace import PublishedConnectionReport
+from weave.diagnosis.findings.hosts.host import EXTERNAL
 from weave.model.addresses import IPAddress, IPInterface
 
 

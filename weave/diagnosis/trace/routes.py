@@ -6,15 +6,15 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.clusters import joined_cluster_trace_step
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.diagnosis.facts import HostNetnsFacts, RouteLookup
-from weave.diagnosis.findings.host import (
+from weave.diagnosis.findings.hosts.host import (
     describe_ip_rule,
     forwarding_findings,
     hosts_by_underlay_ip,
     peer_route_findings,
 )
-from weave.diagnosis.findings.mesh import unreachable_hosts
+from weave.diagnosis.findings.hosts.mesh import unreachable_hosts
 from weave.diagnosis.status import EgressIp
 from weave.diagnosis.trace.endpoints import egress_ip_of, is_external, is_group_address, underlay_ip_of
 from weave.diagnosis.trace.path import TraceContext

@@ -11,13 +11,13 @@ from dataclasses import replace
 from shlex import quote
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCondition
 from weave.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsFactsForDestination
 from weave.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_recv_queue_finding
-from weave.diagnosis.findings.host import idle_timeout_findings, process_and_disk_findings
-from weave.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, link_loss_remedy, sleeve_no_reply_finding
-from weave.diagnosis.findings.underlay import tc_and_xfrm_findings
+from weave.diagnosis.findings.hosts.host import idle_timeout_findings, process_and_disk_findings
+from weave.diagnosis.findings.hosts.mesh import WARNING_LOSS_PERCENT, link_loss_remedy, sleeve_no_reply_finding
+from weave.diagnosis.findings.hosts.underlay import tc_and_xfrm_findings
 from weave.diagnosis.status import PeerLink
 from weave.diagnosis.trace.endpoints import underlay_ip_of
 from weave.diagnosis.trace.filters import packet_filter_steps

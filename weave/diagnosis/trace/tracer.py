@@ -10,7 +10,7 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body
 from weave.diagnosis.collectors import CheckChannel
 from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime

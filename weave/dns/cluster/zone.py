@@ -20,8 +20,8 @@ from itertools import chain
 
 from weave.dns import rtypes
 from weave.dns.cluster.services import ClusterService, NamedPort, ServiceEndpoint
-from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
 from weave.dns.labels import Labels, labels_of, labels_to_wire, reverse_name_of
+from weave.dns.records.finding import FOREIGN, LookupOutcome, LookupResult
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, IPNetwork, parse_address
 

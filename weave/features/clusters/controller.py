@@ -14,12 +14,12 @@ import trio
 from store import Store
 from weave.api import codes
 from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedClusterEndpointReport
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.controllers.component import CheckInputs, Component
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
-from weave.controllers.containers.endpoints import endpoint_to_report
+from weave.controllers.containers.gossip.endpoints import endpoint_to_report
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
@@ -51,12 +51,12 @@ from weave.mesh.inter_cluster import (
     InterClusterStore,
     add_inter_cluster_table_prefix,
 )
-from weave.mesh.link import ConnectionClosed
 from weave.mesh.service import INTER_CLUSTER, AuthenticatedPeer, MeshService
+from weave.mesh.transport.link import ConnectionClosed
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster
 from weave.model.connection_failures import FailureCode
-from weave.model.labels import UNKNOWN_LABELS, Labels, PodLabels
+from weave.model.containers.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.model.names import PeerName
 from weave.net.model import ForeignRoute
 from weave.system.reconciler import Reconciler

@@ -9,18 +9,19 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from weave.controllers.containers import endpoints, names
-from weave.controllers.containers.endpoint_table import EndpointTable
+from weave.controllers.containers import names
+from weave.controllers.containers.gossip import endpoints
+from weave.controllers.containers.gossip.endpoint_table import EndpointTable
 from weave.controllers.links import multicast
-from weave.dns.entry import decode_name_entry
-from weave.dns.record_store import RecordStore
+from weave.dns.records.entry import decode_name_entry
+from weave.dns.records.record_store import RecordStore
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import SHARED_CHANNELS
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress
 from weave.model.clusters import Cluster
-from weave.model.labels import UNKNOWN_LABELS, Labels, PodLabels
+from weave.model.containers.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.model.names import PeerName
 from weave.model.networks import COMMON
 from weave.system.reconciler import Reconciler

@@ -14,7 +14,8 @@ from weave.api.control import Invitation
 from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component, Feature, Stage
-from weave.controllers.containers import endpoints, names
+from weave.controllers.containers import names
+from weave.controllers.containers.gossip import endpoints
 from weave.controllers.router_core import GENERATION_BITS, RouterCore
 from weave.features.clusters.name_controller import ClusterNameController
 from weave.features.clusters.routes import api_operations

@@ -10,7 +10,7 @@ from itertools import product
 
 from weave.api import codes
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, ClusterReport, summarise_clusters
-from weave.api.findings import THIS_HOST, Finding, Qualifier
+from weave.api.diagnosis.findings import THIS_HOST, Finding, Qualifier
 from weave.api.report import EndpointReport
 from weave.api.text.formatting import abbreviate_list
 from weave.features.clusters.state import ClusterState

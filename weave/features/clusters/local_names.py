@@ -12,7 +12,7 @@ from store import Store
 from store.changes import Delete, Put
 from weave.controllers.component import Component
 from weave.controllers.disk import BackgroundStoreWriter
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.system.reconciler import Reconciler
 
 TABLE = "router.local_names"

@@ -1,6 +1,6 @@
 """Add the labels of Kubernetes pods to the entries of the channel `endpoints` in the inter-cluster mesh. No I/O.
 
-    value  the map of `weave.controllers.containers.endpoints`, and "p": map {"pod": labels, "namespace": labels}
+    value  the map of `weave.controllers.containers.gossip.endpoints`, and "p": map {"pod": labels, "namespace": labels}
 
 The labels are in the same entry as the addresses, so a reused IP address never has the labels of its previous pod.
 """
@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import cast
 
 from weave.mesh.limits import MAX_BYTES_PER_OWNER
-from weave.model.labels import Labels, PodLabels, read_pod_labels
+from weave.model.containers.labels import Labels, PodLabels, read_pod_labels
 from weave.wire import Plain, expect_map, pack, unpack
 
 KEY = "p"

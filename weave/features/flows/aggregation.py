@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import batched
 
-from weave.api.flows import (
+from weave.api.monitoring.flows import (
     COUNTED_S,
     FlowEndpointReport,
     FlowQuery,
@@ -21,15 +21,15 @@ from weave.api.flows import (
     quota_owner,
     workload_or_address,
 )
-from weave.api.services import ServiceReport, backend_addresses, find_service, parse_port
+from weave.api.traffic.services import ServiceReport, backend_addresses, find_service, parse_port
 from weave.defaults import MAX_PORT
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.ruleset import MAX_ELEMENTS, PROTOCOLS, Totals, decode_flow_key, encode_flow_key
 from weave.model.addresses import ip_address
-from weave.model.domain_names import merge_names
+from weave.model.dns.domain_names import merge_names
 from weave.model.protocols import IPPROTO_UDP
 from weave.model.quota import order_by_quota
-from weave.netlink.conntrack import FiveTuple
+from weave.netlink.netfilter.conntrack import FiveTuple
 
 SLOT_S = 60
 MAX_FLOWS = 30_000

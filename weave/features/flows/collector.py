@@ -18,7 +18,7 @@ import trio
 
 from weave.api.client import Client, NotRunning, Refused
 from weave.api.control import ContainerAttachment
-from weave.api.flows import (
+from weave.api.monitoring.flows import (
     COUNTED_S,
     FlowQuery,
     FlowReport,
@@ -47,12 +47,12 @@ from weave.features.flows.ruleset import (
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 from weave.logs import fields
 from weave.model.addresses import IPAddress, parse_address
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, NftSetElement, element_transaction
-from weave.netlink.set_elements import read_elements
+from weave.netlink.netfilter.conntrack import FiveTuple
+from weave.netlink.netfilter.nftables import NFPROTO_BRIDGE, NOT_FOUND, NftSetElement, element_transaction
+from weave.netlink.netfilter.set_elements import read_elements
 from weave.nft.hooks import FLOWS, TableName
 from weave.nft.managed import ManagedTable
 from weave.nft.set_dump import dump_set

@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 import trio
 
-from weave.api.flows import FlowQuery, FlowReport, FlowsReport, HttpRequestCountReport, merge_flows
-from weave.api.services import ServiceReport
+from weave.api.monitoring.flows import FlowQuery, FlowReport, FlowsReport, HttpRequestCountReport, merge_flows
+from weave.api.traffic.services import ServiceReport
 from weave.controllers.component import Component
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.features.flows.aggregation import resolve_services

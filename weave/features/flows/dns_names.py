@@ -5,7 +5,7 @@ A removed container's names are kept, because its flows may not have been polled
 
 from collections.abc import Collection, Iterable
 
-from weave.api.flows import FlowEndpointReport
+from weave.api.monitoring.flows import FlowEndpointReport
 from weave.dns.resolved_names import ResolvedIp, ResolvedNames
 from weave.model.addresses import ip_address
 

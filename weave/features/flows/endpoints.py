@@ -7,14 +7,14 @@ flows are read from the kernel.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
 
-from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport, build_flow_endpoint, matches_endpoint
+from weave.api.monitoring.flows import UNKNOWN_CLIENT, FlowEndpointReport, build_flow_endpoint, matches_endpoint
+from weave.api.monitoring.workloads import compose_workload_of, identify_workload
 from weave.api.report import EndpointReport
-from weave.api.workloads import compose_workload_of, identify_workload
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.dns_names import DnsNameStore
 from weave.features.flows.foreign_addresses import ForeignAddressTable
 from weave.model.addresses import IPAddress, IPNetwork, ip_interface
-from weave.model.labels import pod_key_of
+from weave.model.containers.labels import pod_key_of
 
 MAX_REMOVED = 10_000
 """The number of addresses of removed containers whose names are kept: about 5 MB."""

@@ -1,4 +1,4 @@
-"""Translate the IPs of foreign interfaces (see `weave.model.foreign_interfaces`) in flows. No I/O.
+"""Translate the IPs of foreign interfaces (see `weave.model.containers.foreign_interfaces`) in flows. No I/O.
 
 Such an IP is valid only on its host. So a flow is reported with the container's weave IP, which other hosts and the
 flow history can resolve. Docker gives a released IP to the next container, so each assignment has a lifetime.
@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from weave.model.addresses import EVERYWHERE, IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 
 MAX_RELEASED = 1000
 """The number of released IPs that are kept, for the flows of containers that have exited."""

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from heapq import nsmallest
 from typing import Any, NamedTuple
 
-from weave.api.flows import (
+from weave.api.monitoring.flows import (
     INBOUND_PREFIX,
     MAX_SINCE_S,
     FlowEndpointReport,

@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from weave.api.flows import FlowEndpointReport, FlowReport
+from weave.api.monitoring.flows import FlowEndpointReport, FlowReport
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.history import FlowHistory, HistoryRow, decode_history, encode_history
 from weave.logs import fields

@@ -20,7 +20,7 @@ In a flow, the client and the server are indexes into the list "e". Unknown keys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from weave.api.flows import (
+from weave.api.monitoring.flows import (
     FlowEndpointReport,
     FlowQuery,
     FlowReport,
@@ -31,7 +31,7 @@ from weave.api.flows import (
     list_flow_containers,
 )
 from weave.features.flows.probes import MAX_PROBES, AgedProbe, Probe
-from weave.model.domain_names import MAX_NAMES_PER_IP
+from weave.model.dns.domain_names import MAX_NAMES_PER_IP
 from weave.schema import BOOL, COUNT, PORT, Key, Record, integer, list_of, nullable, row, text
 from weave.wire import Plain, WireError, pack
 

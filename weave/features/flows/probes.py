@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from weave.api.findings import ContainerRef
-from weave.api.flows import FlowQuery, FlowReport
+from weave.api.diagnosis.findings import ContainerRef
+from weave.api.monitoring.flows import FlowQuery, FlowReport
 from weave.api.text.hosts import EXPOSE
 from weave.api.text.ids import SHORT_CHARACTERS
 

@@ -1,6 +1,6 @@
 """The API operation that lists recent connections."""
 
-from weave.api.flows import DEFAULT_SINCE_S, MAX_SINCE_S, FlowQuery
+from weave.api.monitoring.flows import DEFAULT_SINCE_S, MAX_SINCE_S, FlowQuery
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import ApiReply
 from weave.api.text.flows import render_flows

@@ -25,15 +25,15 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from weave.model.addresses import IPAddress, ip_address
-from weave.model.foreign_interfaces import PROXY_PORT_PREFIX
+from weave.model.containers.foreign_interfaces import PROXY_PORT_PREFIX
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.model.quota import order_by_quota
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
-from weave.netlink.set_elements import ElementWithCounters
-from weave.nft.foreign_ports import encode_ifindex
+from weave.netlink.netfilter.nftables import NFPROTO_BRIDGE, NftSetElement
+from weave.netlink.netfilter.set_elements import ElementWithCounters
 from weave.nft.hooks import FLOWS, HTTP_PROXY_GROUP, PROBE_TTLS, TUNNELS
 from weave.nft.marks import FROM_PROXY
+from weave.nft.rules.foreign_ports import encode_ifindex
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain
 
 SETS = ("opened4", "opened6", "carried4", "carried6", "served4", "served6", "missed4", "missed6")

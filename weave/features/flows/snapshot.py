@@ -7,7 +7,7 @@ can compute their increase. Times are monotonic; a reboot resets both that clock
 import json
 from array import array
 
-from weave.api.flows import FlowEndpointReport, build_flow_endpoint, collect_workloads
+from weave.api.monitoring.flows import FlowEndpointReport, build_flow_endpoint, collect_workloads
 from weave.features.flows.aggregation import WIDTH, CountedFlow, FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.ruleset import PROTOCOLS, SETS, decode_flow_key

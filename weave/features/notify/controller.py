@@ -11,9 +11,9 @@ import trio
 
 from store import Store
 from weave.api import codes
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import Finding
-from weave.api.notify import NO_RECEIVER, RECEIVER_NAME, NotifyReport, ReceiverFormat, ReceiverReport
+from weave.api.monitoring.notify import NO_RECEIVER, RECEIVER_NAME, NotifyReport, ReceiverFormat, ReceiverReport
 from weave.controllers.component import Component
 from weave.controllers.lww import VersionedValue
 from weave.controllers.presence.view import Presence

@@ -14,8 +14,8 @@ from http import HTTPStatus
 import trio
 
 from weave import __version__
-from weave.api.http1 import InvalidResponseError, encode_request
-from weave.api.http_client import ResponseBody, fetch_head
+from weave.api.http.http1 import InvalidResponseError, encode_request
+from weave.api.http.http_client import ResponseBody, fetch_head
 from weave.errors import EnvironmentFailure
 from weave.features.notify.messages import Body
 from weave.features.notify.url import ReceiverUrl, require_remote_address

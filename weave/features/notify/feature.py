@@ -6,9 +6,9 @@ from dataclasses import replace
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
+from weave.api.diagnosis.subjects import Evaluation
 from weave.api.errors import RouterNotReady
 from weave.api.report import Report
-from weave.api.subjects import Evaluation
 from weave.controllers.component import Component, Stage
 from weave.controllers.lazy import LazyFeature
 from weave.controllers.router_core import RouterCore

@@ -15,8 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from weave.api.findings import MAX_SUBJECT_NAME, Scope, Subject
-from weave.api.notify import MAX_URL_CHARACTERS, RECEIVER_NAME, ReceiverFormat
+from weave.api.diagnosis.findings import MAX_SUBJECT_NAME, Scope, Subject
+from weave.api.monitoring.notify import MAX_URL_CHARACTERS, RECEIVER_NAME, ReceiverFormat
 from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.features.notify.url import parse_url
 from weave.mesh import channels

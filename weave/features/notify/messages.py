@@ -7,9 +7,9 @@ import json
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from weave.api.check import pluralise
-from weave.api.findings import join_cause_and_fix
-from weave.api.notify import ReceiverFormat
+from weave.api.diagnosis.check import pluralise
+from weave.api.diagnosis.findings import join_cause_and_fix
+from weave.api.monitoring.notify import ReceiverFormat
 from weave.api.text.formatting import abbreviate_list
 from weave.features.notify.gossip import MAX_MESSAGES_PER_HOUR
 from weave.features.notify.survey import Fault, Outcome

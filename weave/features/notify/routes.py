@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from weave.api.errors import Conflict, NotFound
-from weave.api.notify import MAX_PAUSE_S, NO_RECEIVER, TEST_DEADLINE_S, NotifyReport, ReceiverFormat
+from weave.api.monitoring.notify import MAX_PAUSE_S, NO_RECEIVER, TEST_DEADLINE_S, NotifyReport, ReceiverFormat
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.controllers.lazy import LazyFeature

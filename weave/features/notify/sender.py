@@ -15,8 +15,8 @@ from math import ceil, inf
 from random import Random
 from typing import NamedTuple
 
-from weave.api.findings import Subject
-from weave.api.notify import ReceiverFormat
+from weave.api.diagnosis.findings import Subject
+from weave.api.monitoring.notify import ReceiverFormat
 from weave.features.notify import messages
 from weave.features.notify.gossip import (
     INCIDENT,

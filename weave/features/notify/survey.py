@@ -10,11 +10,11 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.absence import ABSENCES
-from weave.api.findings import NETWORK, Basis, Finding, FindingType, Qualifier, Scope, Subject
+from weave.api.diagnosis.absence import ABSENCES
+from weave.api.diagnosis.findings import NETWORK, Basis, Finding, FindingType, Qualifier, Scope, Subject
+from weave.api.diagnosis.subjects import Evaluation, list_running_workloads
 from weave.api.presence import HostState
 from weave.api.report import Report
-from weave.api.subjects import Evaluation, list_running_workloads
 from weave.controllers.presence.view import Presence
 from weave.features.notify.gossip import Absence, Incident
 from weave.model.names import PeerName

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 import idna
 
-from weave.api.notify import MAX_URL_CHARACTERS
+from weave.api.monitoring.notify import MAX_URL_CHARACTERS
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
 

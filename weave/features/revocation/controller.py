@@ -16,8 +16,8 @@ import trio
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.api import codes
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import Finding
 from weave.api.revocation import RevocationHostReport, RevocationReport
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.hosts.nicknames import match_for_removal

@@ -19,12 +19,12 @@ from weave.features.revocation.record import PasswordAndPsk, RevocationRecord, R
 from weave.features.revocation.state import Keyring
 from weave.hooks import Hook, QueryHook
 from weave.logs import fields
-from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.handshake.exchange import HandshakeRefused, HandshakeResult, Hello
 from weave.mesh.handshake.reasons import RefusalReason
-from weave.mesh.invitations import JOINING_PEER
-from weave.mesh.link import ConnectionTransport
+from weave.mesh.keys.gate import AdmissionPolicy
+from weave.mesh.keys.invitations import JOINING_PEER
 from weave.mesh.messages import GossipDelta, Message, Unicast
+from weave.mesh.transport.link import ConnectionTransport
 from weave.model.names import PeerName
 from weave.wire import Plain
 

@@ -10,7 +10,7 @@ from weave.api.revocation import UnusedInvitation, render_invitations, render_re
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
-from weave.mesh.invitations import InvitationStore
+from weave.mesh.keys.invitations import InvitationStore
 from weave.model.names import PeerName
 
 if TYPE_CHECKING:

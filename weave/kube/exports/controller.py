@@ -26,7 +26,7 @@ from weave.kube.loadbalancers.allocator import standby_delay_s
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
-from weave.kube.node.registration import rfc3339_now
+from weave.kube.node.record.registration import rfc3339_now
 from weave.kube.resource import NAMESPACES, SERVICE_EXPORTS, SERVICE_IMPORTS, SERVICES, ApiResource, Object, metadata
 from weave.kube.watch import list_and_watch
 from weave.system.reconciler import Reconciler

@@ -16,7 +16,7 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 
 from weave.kube.resource import as_list, as_mapping, as_text, metadata
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE
 
 ANNOTATION = "weave.network/name"
 MAX_NAMES = 16

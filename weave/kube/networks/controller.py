@@ -43,7 +43,7 @@ from weave.kube.resource import (
     metadata,
 )
 from weave.kube.watch import list_and_watch, retry_until_done
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE
 from weave.system.reconciler import Reconciler
 
 MULTUS_DIRECTORY = Path("/etc/cni/multus/net.d")

@@ -7,7 +7,7 @@ document contains an error instead. The router returns the error to the kubelet,
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
-from weave.api.ignored_labels import find_ignored_pod_keys
+from weave.api.diagnosis.ignored_labels import find_ignored_pod_keys
 from weave.cni.chain import PluginChain, read_plugin_chain
 from weave.cni.errors import CniError
 from weave.cni.extra import SecondaryInterfaceSpec, read_gateways
@@ -24,7 +24,7 @@ from weave.errors import LocalError
 from weave.kube.delta import Document
 from weave.kube.networks.weave_interface import annotations_to_cni_config
 from weave.kube.resource import as_mapping, as_text, metadata
-from weave.model.labels import read_pod_labels
+from weave.model.containers.labels import read_pod_labels
 
 ALL_NAMESPACES = "*"
 SYSTEM_NAMESPACE = "kube-system"

@@ -11,8 +11,8 @@ The parsed settings are merged into the pod's CNI configuration, as if the conta
 import re
 from collections.abc import Mapping
 
-from weave.api.egress import LABEL as EGRESS
-from weave.api.egress import encode_egress_label
+from weave.api.traffic.egress import LABEL as EGRESS
+from weave.api.traffic.egress import encode_egress_label
 from weave.cni.netconf import default_burst_bits
 from weave.errors import LocalError
 from weave.kube.resource import as_mapping, as_text, metadata

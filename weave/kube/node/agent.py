@@ -23,19 +23,19 @@ from weave.kube.informer import Informer, ObjectUpdate, identity_parser
 from weave.kube.names.controller import run_dns_controllers
 from weave.kube.networks.controller import SecondaryNetworkController
 from weave.kube.node.clients import PolicyControllerClient, RouterClient
-from weave.kube.node.cni_install import CniPaths, find_missing_file, find_portmap_directory, install
-from weave.kube.node.cni_monitor import CniMonitor
+from weave.kube.node.cni.cni_install import CniPaths, find_missing_file, find_portmap_directory, install
+from weave.kube.node.cni.cni_monitor import CniMonitor
+from weave.kube.node.cni.portmap import query_portmap_cni_versions
 from weave.kube.node.files import remove_file, write_file, write_if_changed
 from weave.kube.node.further_addresses import FurtherAddressPlanner
-from weave.kube.node.join import SavedMembership
 from weave.kube.node.member_sync import MemberSync
 from weave.kube.node.nodes import NodeView, PeerNode, choose_peers, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.portmap import query_portmap_cni_versions
-from weave.kube.node.reclaim_service import IpRangeReclaimService
-from weave.kube.node.registration import rfc3339_now
-from weave.kube.node.registry import ClusterRecordStore
-from weave.kube.node.state_file import load_membership, save_membership
+from weave.kube.node.record.join import SavedMembership
+from weave.kube.node.record.reclaim_service import IpRangeReclaimService
+from weave.kube.node.record.registration import rfc3339_now
+from weave.kube.node.record.registry import ClusterRecordStore
+from weave.kube.node.record.state_file import load_membership, save_membership
 from weave.kube.resource import NODES, PODS
 from weave.kube.watch import list_and_watch, retry_until_done
 from weave.logs import fields

@@ -17,7 +17,7 @@ from weave.kube.resource import as_list, as_mapping
 
 if TYPE_CHECKING:
     from weave.api.exports import ServiceImportListReport
-    from weave.api.http1 import HttpResponse
+    from weave.api.http.http1 import HttpResponse
     from weave.api.report import Report
 
 STATUS_DEADLINE_S = 5.0

@@ -17,11 +17,11 @@ from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
 from weave.kube.informer import Informer
 from weave.kube.node.files import read_file, write_if_changed
-from weave.kube.node.membership import ClusterMembershipRecord
 from weave.kube.node.nodes import IDENTITY_ANNOTATION, NodeView
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.registry import ClusterRecordStore
-from weave.kube.node.state_file import MEMBERS_FILE, load_identity
+from weave.kube.node.record.membership import ClusterMembershipRecord
+from weave.kube.node.record.registry import ClusterRecordStore
+from weave.kube.node.record.state_file import MEMBERS_FILE, load_identity
 from weave.kube.resource import NODES
 from weave.model.names import PeerName, is_peer_name
 from weave.system.reconciler import Reconciler

@@ -14,8 +14,8 @@ from weave import __version__
 from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS
 from weave.errors import LocalError
 from weave.kube.loadbalancers.pool_config import PoolConfig, pool_config_from_environment
-from weave.kube.node import reference_plugins
-from weave.kube.node.state_file import MEMBERS_FILE
+from weave.kube.node.cni import reference_plugins
+from weave.kube.node.record.state_file import MEMBERS_FILE
 from weave.kube.resource import as_text
 from weave.model.addresses import IPNetwork, parse_address, parse_network
 

@@ -22,9 +22,10 @@ from weave.kube.loadbalancers.requests import status_addresses
 from weave.kube.loadbalancers.statuses import load_balancer_status_patch
 from weave.kube.names.corefile import StubZone
 from weave.kube.names.stub_zone import DAEMON_SET_NAME, StubZoneEditor
-from weave.kube.node import cni_install, registry
+from weave.kube.node.cni import cni_install
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.registration import run_python_module, wipe_router
+from weave.kube.node.record import registry
+from weave.kube.node.record.registration import run_python_module, wipe_router
 from weave.kube.resource import CONFIG_MAPS, DAEMON_SETS, SERVICES, as_mapping, metadata
 from weave.kube.watch import retry_until_done
 from weave.logs import fields

@@ -24,7 +24,7 @@ from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.hello import MAX_HELLO_BYTES, Hello
 from weave.mesh.handshake.preamble import PREAMBLE_BYTES, Preamble, check_preamble_prefix
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, HandshakeRefused, Refusal, RefusalReason, sanitize_text
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 from weave.noise.cipher_state import CipherState
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.noise.keys import DH_BYTES, NoiseError

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 
 from weave.errors import LocalError
-from weave.mesh.identity import PUBLIC_IDENTITY_BYTES, PublicIdentity, decode_identity
+from weave.mesh.keys.identity import PUBLIC_IDENTITY_BYTES, PublicIdentity, decode_identity
 from weave.schema import BOOL, COUNT, PORT, Key, Record, binary, integer, text
 from weave.wire import Plain, expect_map, pack, unpack
 

@@ -18,7 +18,7 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress
-from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
+from weave.netlink.netfilter.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import DNS_PORT_REWRITE
 from weave.nft.managed import ManagedTable

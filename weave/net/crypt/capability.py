@@ -18,8 +18,8 @@ from weave.net.wireguard.device import create_device_message, explain_disabled_i
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.generic import get_family
-from weave.netlink.wireguard import FAMILY
-from weave.netlink.xfrm import SecurityAssociation, add_association
+from weave.netlink.tunnels.wireguard import FAMILY
+from weave.netlink.tunnels.xfrm import SecurityAssociation, add_association
 
 _ABSENT = frozenset(
     {errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT, errno.ENOSYS, errno.EAFNOSUPPORT, errno.ENOPROTOOPT}

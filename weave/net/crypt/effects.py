@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.net.crypt.candidates import KernelTunnel
-from weave.netlink.xfrm import SecurityAssociation
+from weave.netlink.tunnels.xfrm import SecurityAssociation
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from weave.model.names import PeerName
 from weave.net.crypt.key_messages import KeyExchangeParameters, UnderlayAddressPair
-from weave.netlink.xfrm import SecurityAssociation
+from weave.netlink.tunnels.xfrm import SecurityAssociation
 from weave.noise.handshake_state import HandshakeState
 from weave.noise.keys import KeyPair
 

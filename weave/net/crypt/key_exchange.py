@@ -37,7 +37,7 @@ from weave.net.crypt.key_effects import (
     SendKeyExchangeMessage,
 )
 from weave.net.crypt.key_messages import KeyExchangeParameters, UnderlayAddressPair
-from weave.netlink.xfrm import SecurityAssociation
+from weave.netlink.tunnels.xfrm import SecurityAssociation
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.wire import WireError
 

@@ -50,7 +50,7 @@ from weave.net.vxlan_probe.probe import decapsulate_tunnel_probe
 from weave.net.vxlan_probe.receiver import open_frame_socket, receive_frames
 from weave.net.wireguard.device import WireGuardDeviceManager
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.xfrm import REQID, SaAcquire, SaExpired
+from weave.netlink.tunnels.xfrm import REQID, SaAcquire, SaExpired
 from weave.nft.hooks import LINKS
 from weave.nft.table import Table
 from weave.noise.keys import KeyPair

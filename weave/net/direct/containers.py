@@ -14,7 +14,7 @@ from weave.net import naming
 from weave.net.direct.limits import ELIGIBLE_AFTER_S
 from weave.net.direct.table import local_container_element, remote_container_element, remote_container_element_text
 from weave.net.model import Endpoint, Mac, Packed
-from weave.netlink.nftables import NftSetElement
+from weave.netlink.netfilter.nftables import NftSetElement
 
 
 @dataclass(frozen=True)

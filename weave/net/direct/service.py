@@ -30,7 +30,7 @@ from weave.net.direct.table import LEASE, DirectRuleInputs, LanRoute, direct_tab
 from weave.net.model import DatapathConfig, Endpoint, Mac, Packed
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NFPROTO_NETDEV,
     NftSetElement,
     add_elements,

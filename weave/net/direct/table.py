@@ -20,7 +20,7 @@ from weave.model.names import PeerName
 from weave.net.direct.limits import LEASE_S
 from weave.net.direct.probe import ETH_P, ETHERTYPE
 from weave.net.model import DIRECT_DEVICE, Mac, Packed
-from weave.netlink.nftables import NFPROTO_NETDEV, NftSetElement
+from weave.netlink.netfilter.nftables import NFPROTO_NETDEV, NftSetElement
 from weave.nft.hooks import DIRECT, quote_ifname
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 

@@ -19,9 +19,9 @@ from dataclasses import dataclass
 from weave.model.addresses import ip_address, mac_bytes
 from weave.net.model import Attachment, Mac, Packed
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
+from weave.netlink.netfilter.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.hooks import PORTS, TUNNELS
-from weave.nft.mark_boundary import tunnel_boundary_chain
+from weave.nft.rules.mark_boundary import tunnel_boundary_chain
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 SENDERS4 = "senders4"

@@ -9,7 +9,7 @@ from weave.logs import fields
 from weave.model.addresses import IPInterface
 from weave.net.firewall.port_guard import GuardedPort, anti_spoofing_elements, anti_spoofing_table, can_match_nd_target
 from weave.net.model import Packed
-from weave.netlink.nftables import element_transaction
+from weave.netlink.netfilter.nftables import element_transaction
 from weave.nft import runner as nft
 from weave.nft.hooks import PORTS
 from weave.nft.kernel import Nftables

@@ -10,7 +10,7 @@
                             packets that the host routes from one container subnet to another: drop,
                             except within one network, or through an external IP or a published port
       chain redirects       (output) ICMP redirects to containers: drop
-      further chains        see `weave.nft.mark_boundary`
+      further chains        see `weave.nft.rules.mark_boundary`
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
                             map hairpin4, hairpin6: each local pod's connections to itself
@@ -30,12 +30,12 @@ from contextlib import suppress
 
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_network
 from weave.model.networks import Siblings
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
-from weave.nft.host_snat import host_snat
-from weave.nft.mark_boundary import ip_boundary_chains
 from weave.nft.marks import VIA_PUBLISHED_PORT
-from weave.nft.snat_marker import mark_forwarded_rule, marker_chain
+from weave.nft.rules.host_snat import host_snat
+from weave.nft.rules.mark_boundary import ip_boundary_chains
+from weave.nft.rules.snat_marker import mark_forwarded_rule, marker_chain
 from weave.nft.table import (
     IP,
     MASQUERADE,

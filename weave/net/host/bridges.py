@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, PORT_PREFIX, PROXY_PORT_PREFIX
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, PORT_PREFIX, PROXY_PORT_PREFIX
 from weave.net import naming
 from weave.net.host import sysctl
 from weave.netlink import messages

@@ -35,7 +35,7 @@ from weave.netlink.replies import (
     read_next_hop_ifindexes,
     read_route,
 )
-from weave.system.procfs import list_pids
+from weave.system.linux.procfs import list_pids
 
 NAMESPACE_DIRECTORIES = (Path("/run/netns"), Path("/run/docker/netns"))
 MIN_ON_LINK_PREFIX_LENGTH = 16

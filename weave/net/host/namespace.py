@@ -23,7 +23,7 @@ import trio
 
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.logs import fields
-from weave.system.netns import raise_on_thread_limit, run_on_new_thread, setns_and_run, translate_namespace_errors
+from weave.system.linux.netns import raise_on_thread_limit, run_on_new_thread, setns_and_run, translate_namespace_errors
 
 log = logging.getLogger("weave.net")
 

@@ -22,10 +22,11 @@ from weave.net.ipsec.plan import (
     plan_policies,
 )
 from weave.netlink import constants as nl
-from weave.netlink import listener, xfrm
+from weave.netlink import listener
 from weave.netlink.codec import Message, split_datagram
 from weave.netlink.connection import RECEIVE_BYTES, Netlink, NetlinkFailure
-from weave.netlink.xfrm import (
+from weave.netlink.tunnels import xfrm
+from weave.netlink.tunnels.xfrm import (
     InstalledAssociation,
     InstalledPolicy,
     PolicySelector,

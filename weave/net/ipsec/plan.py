@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from weave.model.addresses import IPAddress
-from weave.netlink.xfrm import REQID, InstalledAssociation, InstalledPolicy, PolicySelector
+from weave.netlink.tunnels.xfrm import REQID, InstalledAssociation, InstalledPolicy, PolicySelector
 
 if TYPE_CHECKING:
     from weave.net.crypt.key_messages import UnderlayAddressPair

@@ -15,8 +15,8 @@ from types import FrameType
 from weave.errors import WeaveError
 from weave.logs import configure
 from weave.model.addresses import parse_address
-from weave.system.heap import freeze_loaded_objects
-from weave.system.imports import guard_imports, use_built_in_hashes
+from weave.system.daemon.heap import freeze_loaded_objects
+from weave.system.daemon.imports import guard_imports, use_built_in_hashes
 
 PRIORITY = -10
 """The nice value of the sleeve. All container traffic waits for this process, so it runs before ordinary ones."""

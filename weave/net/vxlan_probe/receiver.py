@@ -6,7 +6,7 @@ from weave.errors import EnvironmentFailure
 from weave.net.crypt.limits import PROBE_BUFFER_BYTES
 from weave.net.crypt.probe_sockets import receive_burst
 from weave.net.vxlan_probe.probe import ETHERTYPE
-from weave.system.sockets import set_buffer_size
+from weave.system.linux.sockets import set_buffer_size
 
 
 def open_frame_socket() -> socket.socket:

@@ -19,9 +19,9 @@ from weave.netlink.connection import Netlink
 from weave.netlink.replies import NetworkDevice
 from weave.nft.hooks import TableName
 from weave.nft.presence import has_any_chain
-from weave.system.proc_net import TCP_LISTEN
-from weave.system.procfs import list_pids, read_process_file
-from weave.system.tcp_sockets import read_tcp_sockets
+from weave.system.linux.proc_net import TCP_LISTEN
+from weave.system.linux.procfs import list_pids, read_process_file
+from weave.system.linux.tcp_sockets import read_tcp_sockets
 
 log = logging.getLogger("weave.net")
 

@@ -20,10 +20,12 @@ from weave.net.host_firewall.filters import restore_iptables
 from weave.net.weave_net.detection import Leftovers
 from weave.net.weave_net.devices import OPEN_VSWITCH
 from weave.net.weave_net.rules import IPSET
-from weave.netlink import generic, ipset, messages, openvswitch, xfrm
+from weave.netlink import generic, messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_GENERIC, NETLINK_NETFILTER, NETLINK_XFRM
+from weave.netlink.netfilter import ipset
 from weave.netlink.replies import NetworkDevice
+from weave.netlink.tunnels import openvswitch, xfrm
 
 log = logging.getLogger("weave.net")
 

@@ -23,7 +23,7 @@ from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.generic import get_family, read_family_id
 from weave.netlink.replies import NetworkDevice
-from weave.netlink.wireguard import (
+from weave.netlink.tunnels.wireguard import (
     FAMILY,
     KIND,
     WireGuardDevice,

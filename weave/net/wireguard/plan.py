@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from weave.model.addresses import IPAddress, ip_network
 from weave.net.crypt.limits import HANDSHAKE_STALE_S
-from weave.netlink.wireguard import WireGuardDevice, WireGuardPeer
+from weave.netlink.tunnels.wireguard import WireGuardDevice, WireGuardPeer
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from weave.model.addresses import IPAddress
-from weave.model.dns_reply import DnsResolution
+from weave.model.dns.dns_reply import DnsResolution
 from weave.npc.policy.domains import is_glob, matches_domain, matching_patterns
 from weave.npc.policy.model import ClusterSnapshot, DomainPeer, ExternalPeer
 

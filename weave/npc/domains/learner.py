@@ -22,13 +22,13 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress, ip_address
-from weave.model.dns_reply import DnsResolution, parse_dns_reply
+from weave.model.dns.dns_reply import DnsResolution, parse_dns_reply
 from weave.model.protocols import IPPROTO_UDP
 from weave.netlink.codec import Message, read_attributes
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import GENERIC
-from weave.netlink.packet_log import RECEIVE_BYTES, parse_nflog_packets
+from weave.netlink.netfilter.nftables import GENERIC
+from weave.netlink.netfilter.packet_log import RECEIVE_BYTES, parse_nflog_packets
 from weave.nft.marks import RESENT
 from weave.nft.routing import NAME_REPLIES
 from weave.npc.domains.addresses import LearnedAddressCache, Patterns, collect_domain_patterns
@@ -40,7 +40,7 @@ from weave.npc.kernel.reports import open_nflog_socket
 from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.model import PolicyRuleset
-from weave.system.sockets import set_buffer_size
+from weave.system.linux.sockets import set_buffer_size
 
 log = logging.getLogger("weave.npc")
 

@@ -7,9 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.npc.explain.reachability import contains_port, group_pair_json
-from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints, port_equivalence_classes
-from weave.npc.policy.matching import PolicyIndex, ports_with_http_rules
-from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes, replace_policies
+from weave.npc.policy.evaluation.groups import (
+    EndpointGroup,
+    collect_references,
+    group_endpoints,
+    port_equivalence_classes,
+)
+from weave.npc.policy.evaluation.matching import PolicyIndex, ports_with_http_rules
+from weave.npc.policy.evaluation.matrix import ReachabilityMatrix, bit_indexes, replace_policies
 from weave.npc.policy.model import ClusterSnapshot, ContentPattern, Direction, Protocol
 from weave.npc.policy.requests import describe_l7_pattern
 

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator
 from itertools import islice, product
 
 from weave.model.addresses import EVERYWHERE
-from weave.model.labels import DEFAULT_NAMESPACE, compose_service_of
-from weave.npc.policy.cilium import original_cilium_policy_name
-from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
+from weave.model.containers.labels import DEFAULT_NAMESPACE, compose_service_of
+from weave.npc.policy.evaluation.evaluator import EvaluationStage, evaluate_direction
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Pod, PolicyOrigin, Protocol
+from weave.npc.policy.parsing.cilium import original_cilium_policy_name
 from weave.npc.policy.selectors import selector_matches
 
 MAX_EVALUATIONS = 10_000

@@ -2,14 +2,14 @@
 
 from collections.abc import Collection, Iterator, Sequence
 
-from weave.api.flows import FlowReport, matches_client_or_server
+from weave.api.monitoring.flows import FlowReport, matches_client_or_server
 from weave.model.protocols import DNS_PORT
 from weave.npc.explain.allowed_requests import diff_allowed_http_requests
 from weave.npc.explain.reachability import diff_reachability, format_ports, group_pair_json, pod_ip_families
 from weave.npc.explain.recorded import Owners, resolve_flows
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import collect_references, port_equivalence_classes
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.groups import collect_references, port_equivalence_classes
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Direction, Pod, Tier
 
 MAX_LINES = 40

@@ -10,11 +10,11 @@ from dataclasses import replace
 from typing import TypedDict
 
 from weave.model.addresses import EVERYWHERE
-from weave.model.policy_labels import ALLOW_LABEL
-from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND, original_cilium_policy_name
-from weave.npc.policy.evaluator import EvaluationStage, StageResult, evaluate_direction
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
+from weave.model.containers.policy_labels import ALLOW_LABEL
+from weave.npc.policy.evaluation.evaluator import EvaluationStage, StageResult, evaluate_direction
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import Direction, PolicyOrigin, Protocol
+from weave.npc.policy.parsing.cilium import CILIUM_KIND, CLUSTERWIDE_KIND, original_cilium_policy_name
 
 Ports = Sequence[tuple[Protocol, int]]
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
 
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
-from weave.npc.policy.evaluator import (
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.npc.policy.evaluation.evaluator import (
     DirectionDecision,
     EvaluationStage,
     StageResult,
@@ -20,8 +20,7 @@ from weave.npc.policy.evaluator import (
     evaluate,
     evaluate_direction,
 )
-from weave.npc.policy.label_policies import INTERNET, has_internet_entry
-from weave.npc.policy.matching import (
+from weave.npc.policy.evaluation.matching import (
     ConnectionEndpoint,
     PodConnection,
     PolicyIndex,
@@ -56,6 +55,7 @@ from weave.npc.policy.model import (
     ServicePeer,
     TierRule,
 )
+from weave.npc.policy.parsing.label_policies import INTERNET, has_internet_entry
 from weave.npc.policy.requests import describe_l7_pattern
 from weave.npc.policy.selectors import EVERYTHING, format_selector
 

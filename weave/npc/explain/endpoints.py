@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import parse_address
-from weave.model.domain_names import is_domain
+from weave.model.dns.domain_names import is_domain
 from weave.npc.policy.domain_backends import list_dnat_targets
-from weave.npc.policy.matching import (
+from weave.npc.policy.evaluation.matching import (
     ConnectionEndpoint,
     PodConnection,
     PolicyIndex,
@@ -19,7 +19,7 @@ from weave.npc.policy.matching import (
     resolve_named_port,
 )
 from weave.npc.policy.model import NamedPort, NamespacedName, Pod, PolicyService, PolicyServicePort, Protocol
-from weave.npc.policy.objects import DEFAULT_NAMESPACE
+from weave.npc.policy.parsing.objects import DEFAULT_NAMESPACE
 
 DEFAULT_PORT = (Protocol.TCP, 80)
 PortQuery = tuple[Protocol | None, int] | None

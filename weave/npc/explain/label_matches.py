@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from weave.model.labels import namespaces_of
-from weave.npc.policy.cilium import original_cilium_policy_name
-from weave.npc.policy.manifests import NAME_LABEL
-from weave.npc.policy.matching import PolicyIndex
+from weave.model.containers.labels import namespaces_of
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, Labels, Namespace, Pod, Tier
+from weave.npc.policy.parsing.cilium import original_cilium_policy_name
+from weave.npc.policy.parsing.manifests import NAME_LABEL
 
 
 def list_policies_matching_labels(

@@ -6,9 +6,9 @@
 from collections.abc import Mapping
 from typing import Any
 
-from weave.npc.policy.label_policies import list_label_policies
-from weave.npc.policy.manifests import could_be_policy
 from weave.npc.policy.model import ClusterSnapshot
+from weave.npc.policy.parsing.label_policies import list_label_policies
+from weave.npc.policy.parsing.manifests import could_be_policy
 from weave.npc.source.store import ObjectKey
 
 

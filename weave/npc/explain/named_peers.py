@@ -6,8 +6,8 @@ policy, such as a quarantine, is intended.
 
 from collections.abc import Iterator, Sequence
 
-from weave.npc.policy.evaluator import DirectionDecision, evaluate
-from weave.npc.policy.matching import (
+from weave.npc.policy.evaluation.evaluator import DirectionDecision, evaluate
+from weave.npc.policy.evaluation.matching import (
     ConnectionEndpoint,
     PodConnection,
     PolicyIndex,

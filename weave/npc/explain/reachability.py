@@ -9,15 +9,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from weave.npc.policy.groups import (
+from weave.npc.policy.evaluation.groups import (
     EndpointGroup,
     PortEquivalenceClass,
     collect_references,
     group_endpoints,
     port_equivalence_classes,
 )
-from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.matrix import Bits, ReachabilityMatrix, bit_indexes, replace_policies
+from weave.npc.policy.evaluation.matching import PolicyIndex
+from weave.npc.policy.evaluation.matrix import Bits, ReachabilityMatrix, bit_indexes, replace_policies
 from weave.npc.policy.model import ECHO_REQUEST, ClusterSnapshot, Protocol
 
 ALLOWED = "+"

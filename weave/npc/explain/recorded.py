@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from weave.api.flows import FlowEndpointReport, FlowReport
+from weave.api.monitoring.flows import FlowEndpointReport, FlowReport
 from weave.model.addresses import IPAddress, parse_address
-from weave.model.labels import workload_name_of
+from weave.model.containers.labels import workload_name_of
 from weave.npc.endpoints import HOST
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import Pod, Protocol
 
 Owners = Mapping[IPAddress, str]

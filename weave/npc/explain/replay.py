@@ -11,16 +11,16 @@ from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 
-from weave.api.flows import INVALID_PACKET, FlowReport, PairKey, flow_group_key
+from weave.api.monitoring.flows import INVALID_PACKET, FlowReport, PairKey, flow_group_key
 from weave.api.text.formatting import align_columns, format_age, format_port
 from weave.errors import LocalError
 from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_display_name, parse_policy_key
 from weave.npc.explain.recorded import Owners, resolve_flows
-from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
-from weave.npc.policy.evaluator import DirectionDecision, StageResult, evaluate_direction
-from weave.npc.policy.groups import collect_references
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import DirectionDecision, StageResult, evaluate_direction
+from weave.npc.policy.evaluation.groups import collect_references
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Tier
+from weave.npc.policy.parsing.cilium import original_cilium_policy_name, remove_translated_policies
 from weave.npc.policy.requests import NOT_HTTP
 
 DENIED = "denied"

@@ -7,10 +7,9 @@ from itertools import chain
 
 from weave.model.protocols import DNS_PORT
 from weave.npc.explain.connection import PREPOSITIONS, describe_peer
-from weave.npc.policy.cilium import original_cilium_policy_name
-from weave.npc.policy.cilium_peers import CONTROL_PLANE
+from weave.npc.policy.evaluation.matching import PolicyIndex, rules_of, tier_rules_of
+from weave.npc.policy.evaluation.namespaces import labels_of_namespace, matches_namespace_labels
 from weave.npc.policy.joined import unresolved_cluster_selector_reason
-from weave.npc.policy.matching import PolicyIndex, rules_of, tier_rules_of
 from weave.npc.policy.model import (
     CidrPeer,
     ClusterPolicy,
@@ -31,7 +30,8 @@ from weave.npc.policy.model import (
     ServicePeer,
     TierRule,
 )
-from weave.npc.policy.namespaces import labels_of_namespace, matches_namespace_labels
+from weave.npc.policy.parsing.cilium import original_cilium_policy_name
+from weave.npc.policy.parsing.cilium_peers import CONTROL_PLANE
 from weave.npc.policy.selectors import EVERYTHING, format_selector, selector_matches
 
 

@@ -11,7 +11,7 @@ import socket
 from collections.abc import Iterable, Sequence
 
 from weave.errors import EnvironmentFailure
-from weave.model.foreign_interfaces import PROXY_PORT_PREFIX, ForeignInterface
+from weave.model.containers.foreign_interfaces import PROXY_PORT_PREFIX, ForeignInterface
 from weave.netlink.replies import NetworkDevice
 from weave.nft.hooks import is_quotable_ifname
 from weave.npc.http.host import list_devices

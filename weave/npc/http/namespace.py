@@ -18,7 +18,7 @@ from weave.nft.marks import TPROXY
 from weave.nft.routing import TPROXY_TABLE
 from weave.npc.http.config import CONFIGURATION, DENIAL_LOG_FD, FILES, FILES_FD, PORTS
 from weave.npc.ruleset.steering import LISTENER_TAGS, PORT_INVERSION_MASK
-from weave.system.pidfd import open_pidfd
+from weave.system.linux.pidfd import open_pidfd
 
 PORT_POLL_INTERVAL_S = 10
 """The proxy checks at this interval that its bridge port still exists."""

@@ -28,8 +28,8 @@ from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
 from weave.netlink import sock_diag
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG
 from weave.netlink.constants import AF_INET, AF_INET6
+from weave.netlink.netfilter.conntrack import NETLINK_SOCK_DIAG
 from weave.netlink.sock_diag import TcpSocket, TcpState
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK, MASQUERADED_MARK
 from weave.npc.http.denial_log import UpstreamConnectFailure
@@ -37,7 +37,7 @@ from weave.npc.policy.model import Direction, Protocol
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.steering import PORT_INVERSION_MASK
-from weave.system.netns import run_on_new_thread, setns_and_run
+from weave.system.linux.netns import run_on_new_thread, setns_and_run
 
 POLL_INTERVAL_S = 0.5
 POLL_INTERVAL_PER_SOCKET_S = 0.0002

@@ -23,7 +23,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.model.networks import most_specific_subnet
 from weave.netlink.replies import NetworkDevice
 from weave.nft.hooks import HTTP_PROXY

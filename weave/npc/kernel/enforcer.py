@@ -14,9 +14,9 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.model.addresses import IPAddress
-from weave.nft.foreign_ports import hold_commands
 from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
+from weave.nft.rules.foreign_ports import hold_commands
 from weave.nft.runner import list_table_terse_json, remove
 from weave.npc.kernel import nft
 from weave.npc.kernel.netlink import NftChangeWatcher, PolicyNetlink, States

@@ -1,6 +1,6 @@
 """Keep the neighbour queues of held foreign interfaces empty while their ports are released.
 
-While a port is held (`weave.nft.foreign_ports`), the policy does not know the interface's IPs, and ARP fails. The host
+While a port is held (`weave.nft.rules.foreign_ports`), the policy does not know the interface's IPs, and ARP fails. The host
 accepts packets for these IPs and queues them, so the release would deliver them without a verdict. A resolved neighbour
 entry sends the queue into the hold, which drops it, and no further packet is queued.
 """
@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from weave.model.addresses import mac_bytes
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.netlink import messages
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure

@@ -14,16 +14,16 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address
-from weave.netlink import nftables
 from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES, NLM_F_CREATE
 from weave.netlink.listener import listen, receive_notifications
-from weave.netlink.nftables import TableFingerprint
-from weave.netlink.set_elements import read_map_elements
-from weave.nft.foreign_ports import UNRELATED_PORTS, encode_ifindex
+from weave.netlink.netfilter import nftables
+from weave.netlink.netfilter.nftables import TableFingerprint
+from weave.netlink.netfilter.set_elements import read_map_elements
 from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.nft.presence import FAMILIES
+from weave.nft.rules.foreign_ports import UNRELATED_PORTS, encode_ifindex
 from weave.nft.set_dump import dump_set
 from weave.npc.kernel.notrack import has_legacy_raw_table, is_foreign_chain_before_conntrack
 from weave.npc.ruleset.changes import RulesetChange, SetElement

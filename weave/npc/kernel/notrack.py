@@ -6,7 +6,7 @@ rule that is added to it later needs no detection.
 
 from pathlib import Path
 
-from weave.netlink import nftables
+from weave.netlink.netfilter import nftables
 
 CONNTRACK_PRIORITY = -200
 _LEGACY_TABLE_LISTS = (Path("/proc/net/ip_tables_names"), Path("/proc/net/ip6_tables_names"))

@@ -1,18 +1,18 @@
 """Find and release the held bridge ports of containers that are not on the weave network, without the router.
 
-Otherwise a stopped router would cut off every new Docker and Podman container (`weave.nft.foreign_ports`). No container
+Otherwise a stopped router would cut off every new Docker and Podman container (`weave.nft.rules.foreign_ports`). No container
 can join the weave network without the router, so a network namespace without a weave interface is final.
 """
 
 from collections.abc import Sequence
 
-from weave.model.foreign_interfaces import PORT_PREFIX
+from weave.model.containers.foreign_interfaces import PORT_PREFIX
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NOT_FOUND, element_transaction
+from weave.netlink.netfilter.nftables import NOT_FOUND, element_transaction
 from weave.netlink.replies import NetworkDevice, read_link
-from weave.nft.foreign_ports import encode_ifindex, unrelated_port_elements
+from weave.nft.rules.foreign_ports import encode_ifindex, unrelated_port_elements
 
 
 def select_unrelated_ports(links: Sequence[NetworkDevice], weave_port_prefix: str) -> list[int]:

@@ -18,7 +18,7 @@ from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, encode_message, read_error, split_datagram
 from weave.netlink.constants import NETLINK_NETFILTER, NLM_F_ACK, NLMSG_ERROR
-from weave.netlink.packet_log import RECEIVE_BYTES, bind_log_group, parse_nflog_packets
+from weave.netlink.netfilter.packet_log import RECEIVE_BYTES, bind_log_group, parse_nflog_packets
 from weave.nft.hooks import PROBE_TTLS
 from weave.nft.routing import POLICY_REPORTS
 from weave.npc.ruleset.nft_text import REPORT_BYTES

@@ -7,8 +7,8 @@ on their target port only. The rule's HTTP rules apply to these backends too.
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from weave.api.destinations import ServiceFrontend
-from weave.api.services import ServicePort
+from weave.api.diagnosis.destinations import ServiceFrontend
+from weave.api.traffic.services import ServicePort
 from weave.model.addresses import IPAddress, ip_network
 from weave.npc.policy.host_dns import allow_host_resolvers
 from weave.npc.policy.model import (

@@ -12,8 +12,8 @@ import re
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
-from weave.model.domain_names import is_domain
-from weave.npc.policy.fields import ManifestError, expect_text, quote
+from weave.model.dns.domain_names import is_domain
+from weave.npc.policy.parsing.fields import ManifestError, expect_text, quote
 
 WILDCARD = "*."
 ONE_LABEL = "?."

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 
 from weave.model.addresses import IPNetwork
-from weave.npc.policy.cilium_peers import ALL_EXTERNAL, ALL_PEERS
 from weave.npc.policy.model import (
     CidrPeer,
     ClusterPolicy,
@@ -26,6 +25,7 @@ from weave.npc.policy.model import (
     TierAction,
     TierRule,
 )
+from weave.npc.policy.parsing.cilium_peers import ALL_EXTERNAL, ALL_PEERS
 
 Substitute = Callable[[Peer, bool], Sequence[Peer]]
 """Returns the peers that replace a peer. The second argument is true in an allow rule."""

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from weave.model.addresses import IPAddress
-from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespaces_of, pod_key_of
-from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
+from weave.model.containers.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespaces_of, pod_key_of
+from weave.npc.policy.evaluation.namespaces import matches_namespace_labels
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     LOCAL_LABEL_PREFIX,
@@ -27,7 +27,7 @@ from weave.npc.policy.model import (
     Requirement,
     Selector,
 )
-from weave.npc.policy.namespaces import matches_namespace_labels
+from weave.npc.policy.parsing.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.selectors import matches_requirement, selector_matches
 
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from weave.api.destinations import ServiceFrontend
+from weave.api.diagnosis.destinations import ServiceFrontend
 from weave.model.addresses import IPAddress, IPNetwork
-from weave.model.bridge_services import BridgeServices
-from weave.model.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels
+from weave.model.containers.bridge_services import BridgeServices
+from weave.model.containers.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels
 
 Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
@@ -119,7 +119,7 @@ class Pod:
     host_network: bool = False
     """The pod uses its node's addresses, and no policy selects it as a subject or as a peer."""
     is_also_in_default: bool = False
-    """The namespace is the container's Compose project (`weave.npc.policy.namespaces`)."""
+    """The namespace is the container's Compose project (`weave.npc.policy.evaluation.namespaces`)."""
     container_id: str = ""
     """Empty for a pod that a manifest or the API server describes."""
     bridge_services: BridgeServices = ()

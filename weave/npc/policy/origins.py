@@ -14,8 +14,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from operator import is_
 
+from weave.npc.policy.evaluation.groups import collect_references
+from weave.npc.policy.evaluation.namespaces import labels_of_namespace
 from weave.npc.policy.fail_closed import rewrite_peers
-from weave.npc.policy.groups import collect_references
 from weave.npc.policy.model import (
     LOCAL_LABEL_PREFIX,
     NETWORK_LABEL_PREFIX,
@@ -29,8 +30,7 @@ from weave.npc.policy.model import (
     PolicyOrigin,
     Selector,
 )
-from weave.npc.policy.namespaces import labels_of_namespace
-from weave.npc.policy.objects import NAME_LABEL
+from weave.npc.policy.parsing.objects import NAME_LABEL
 from weave.npc.policy.selectors import make_selector
 
 _EMPTY = ClusterSnapshot()

@@ -18,8 +18,8 @@ from itertools import pairwise
 from urllib.parse import unquote
 
 from weave.npc.policy.domains import matching_patterns
-from weave.npc.policy.fields import ManifestError, expect_text, quote
 from weave.npc.policy.model import ContentPattern, PatternIntersection, RequestPattern, ServerNamePattern
+from weave.npc.policy.parsing.fields import ManifestError, expect_text, quote
 
 MAX_PATTERN_CHARACTERS = 1000
 MAX_GROUPS = 100

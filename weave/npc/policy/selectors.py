@@ -7,8 +7,16 @@ unintentionally match nothing (or, with `NotIn`, everything).
 
 import unicodedata
 
-from weave.model.labels import is_label_key, is_label_value
-from weave.npc.policy.fields import (
+from weave.model.containers.labels import is_label_key, is_label_value
+from weave.npc.policy.model import (
+    DEFAULT_SERVICE_ACCOUNT,
+    SERVICE_ACCOUNT_LABEL,
+    Labels,
+    Operator,
+    Requirement,
+    Selector,
+)
+from weave.npc.policy.parsing.fields import (
     MAX_LABEL_VALUE_CHARACTERS,
     ManifestError,
     expect_list,
@@ -18,14 +26,6 @@ from weave.npc.policy.fields import (
     parse_label_key,
     parse_label_map,
     quote,
-)
-from weave.npc.policy.model import (
-    DEFAULT_SERVICE_ACCOUNT,
-    SERVICE_ACCOUNT_LABEL,
-    Labels,
-    Operator,
-    Requirement,
-    Selector,
 )
 
 EVERYTHING = Selector()

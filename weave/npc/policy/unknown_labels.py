@@ -11,10 +11,7 @@ policies therefore block each connection whose verdict could depend on the label
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from weave.model.labels import LABELS_UNKNOWN
-from weave.npc.policy.cilium import FIRST
-from weave.npc.policy.cilium_peers import ALL_PEERS
-from weave.npc.policy.manifests import NAME_LABEL
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.npc.policy.model import (
     ClusterPolicy,
     ClusterSnapshot,
@@ -30,6 +27,9 @@ from weave.npc.policy.model import (
     TierAction,
     TierRule,
 )
+from weave.npc.policy.parsing.cilium import FIRST
+from weave.npc.policy.parsing.cilium_peers import ALL_PEERS
+from weave.npc.policy.parsing.manifests import NAME_LABEL
 from weave.npc.policy.selectors import EVERYTHING
 
 NAME = "weave:labels-unknown"

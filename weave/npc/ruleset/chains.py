@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from weave.defaults import MAX_PORT
 from weave.model.addresses import EVERYWHERE
+from weave.npc.policy.evaluation.unknown_clients import matches_unknown_client
 from weave.npc.policy.joined import may_select_other_clusters, to_local_cluster_peers
 from weave.npc.policy.model import (
     ICMP_TYPES,
@@ -38,7 +39,6 @@ from weave.npc.policy.model import (
     TierAction,
 )
 from weave.npc.policy.selectors import EVERYTHING
-from weave.npc.policy.unknown_clients import matches_unknown_client
 from weave.npc.ruleset.blocks import cidr_block_to_ranges, format_nft_range
 from weave.npc.ruleset.membership import (
     DomainAddressesSpec,

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field, replace
 from operator import is_
 
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.npc.policy.domain_backends import FrontendsByDomain, add_implied_peers
+from weave.npc.policy.evaluation.matching import OriginPolicies, split_by_origin
+from weave.npc.policy.evaluation.namespaces import selects_namespace_of
 from weave.npc.policy.host_dns import has_dns_rule, has_domain_rule, list_trusted_dns_servers
-from weave.npc.policy.label_policies import omit_remote_label_policies
-from weave.npc.policy.matching import OriginPolicies, split_by_origin
 from weave.npc.policy.model import (
     ClusterIdentity,
     ClusterPolicy,
@@ -33,7 +33,7 @@ from weave.npc.policy.model import (
     Selector,
     Tier,
 )
-from weave.npc.policy.namespaces import selects_namespace_of
+from weave.npc.policy.parsing.label_policies import omit_remote_label_policies
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.chains import (

@@ -8,9 +8,9 @@ containers have no further restriction.
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
-from weave.nft.foreign_ports import FOREIGN_PORTS
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.nft.hooks import ADMISSION
+from weave.nft.rules.foreign_ports import FOREIGN_PORTS
 from weave.nft.table import IP
 from weave.npc.policy.model import NamespacedName
 from weave.npc.ruleset.blocks import format_address

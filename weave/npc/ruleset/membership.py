@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from operator import is_
 
+from weave.npc.policy.evaluation.namespaces import labels_of_namespace, selects_namespace_of
 from weave.npc.policy.joined import joined_cluster_addresses
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
@@ -24,7 +25,6 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
 )
-from weave.npc.policy.namespaces import labels_of_namespace, selects_namespace_of
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.policy.services import ServiceBackends, backends_of
 from weave.npc.ruleset.blocks import format_address

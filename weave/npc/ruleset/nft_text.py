@@ -18,7 +18,7 @@ from dataclasses import replace
 from itertools import groupby
 from typing import NamedTuple, assert_never
 
-from weave.model.foreign_interfaces import PORT_PREFIX
+from weave.model.containers.foreign_interfaces import PORT_PREFIX
 from weave.nft.hooks import ADMISSION, POLICY, TableName, hook_declaration
 from weave.nft.marks import DIVERTED, FROM_PROXY, RESENT
 from weave.nft.routing import NAME_REPLIES, POLICY_REPORTS

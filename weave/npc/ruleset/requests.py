@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
 from weave.model.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
-from weave.npc.policy.groups import (
+from weave.npc.policy.evaluation.groups import (
     EndpointGroup,
     EndpointGroupKind,
     collect_references,
@@ -18,8 +18,14 @@ from weave.npc.policy.groups import (
     group_learned_domain_ips,
     group_node_addresses,
 )
-from weave.npc.policy.matching import ConnectionEndpoint, PolicyIndex, has_http_rules, ports_with_http_rules, rules_of
-from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes
+from weave.npc.policy.evaluation.matching import (
+    ConnectionEndpoint,
+    PolicyIndex,
+    has_http_rules,
+    ports_with_http_rules,
+    rules_of,
+)
+from weave.npc.policy.evaluation.matrix import ReachabilityMatrix, bit_indexes
 from weave.npc.policy.model import (
     ClusterSnapshot,
     ContentPattern,

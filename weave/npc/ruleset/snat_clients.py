@@ -1,6 +1,6 @@
 """The rules that treat a connection which another host has SNATed as that of an unknown client. No I/O.
 
-The other host marks each packet of the client (`weave.nft.snat_marker`). A conntrack mark extends the verdict to the
+The other host marks each packet of the client (`weave.nft.rules.snat_marker`). A conntrack mark extends the verdict to the
 replies. The marker counts only in packets from a host IP, so a container cannot shed its identity with it.
 """
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from weave.nft.hooks import POLICY
 from weave.nft.marks import CT_SNAT_CLIENT
-from weave.nft.snat_marker import TTL_FIELD, has_snat_marker
+from weave.nft.rules.snat_marker import TTL_FIELD, has_snat_marker
 from weave.nft.table import IP
 from weave.npc.ruleset.model import snat_client_map_name, snat_source_set_name
 

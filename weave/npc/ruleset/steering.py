@@ -37,9 +37,9 @@ device disappears and the packets are dropped. `steering_support` generates the 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import batched
 
-from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import HTTP_PROXY, OWN, STEERING, UNSTEERED, hook_declaration
 from weave.nft.marks import FROM_HOST, FROM_PROXY, MASQUERADED, PROXY_TO_LOCAL
+from weave.nft.rules.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, FAMILIES, ProxyRedirects, short_hash
 from weave.npc.ruleset.steering_support import (
     PROTOCOL,

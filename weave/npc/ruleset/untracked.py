@@ -11,10 +11,10 @@ an untracked packet like an invalid one.
 
 from collections.abc import Iterator
 
-from weave.api.flows import INVALID_PACKET
+from weave.api.monitoring.flows import INVALID_PACKET
 from weave.nft.hooks import POLICY
 from weave.nft.marks import PROXY_TO_LOCAL
-from weave.nft.snat_marker import has_snat_marker
+from weave.nft.rules.snat_marker import has_snat_marker
 from weave.nft.table import IP
 from weave.npc.policy.model import Direction
 from weave.npc.ruleset.model import (

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from weave.logs import fields
-from weave.npc.policy.fields import ManifestError
+from weave.npc.policy.parsing.fields import ManifestError
 from weave.npc.source.files import FileContents, read_objects
 from weave.system.text_files import read_file, replace_file, sync_directory
 

@@ -7,8 +7,7 @@ an error in an unrelated manifest blocks no traffic.
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
-from weave.npc.policy.groups import PolicyReferences, collect_references
-from weave.npc.policy.manifests import NAME_LABEL, POLICIES, Manifest, build_snapshot
+from weave.npc.policy.evaluation.groups import PolicyReferences, collect_references
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterPolicy,
@@ -24,6 +23,7 @@ from weave.npc.policy.model import (
     TierAction,
     TranslatedCiliumPolicy,
 )
+from weave.npc.policy.parsing.manifests import NAME_LABEL, POLICIES, Manifest, build_snapshot
 from weave.npc.source.files import FileContents, merge_file_contents
 from weave.npc.source.store import ObjectKey, snapshot_entries
 

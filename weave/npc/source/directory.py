@@ -15,7 +15,7 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.npc.policy.fields import ManifestError
+from weave.npc.policy.parsing.fields import ManifestError
 from weave.npc.source.accepted_files import AcceptedFilesRecord
 from weave.npc.source.debounce import DirectoryDebouncer, DirectoryScan, DirectoryState, ManifestFile
 from weave.npc.source.files import NEEDED_KINDS, FileContents, ParsedManifest, merge_file_contents, read_objects

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import yaml
 
-from weave.npc.policy.fields import MAX_PARTS, ManifestError, quote
+from weave.npc.policy.parsing.fields import MAX_PARTS, ManifestError, quote
 from weave.system.text_files import TextEncodingError, decode_text
 
 SHOWN_CHARACTERS = 300

@@ -17,9 +17,9 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
 from weave.errors import LocalError
-from weave.npc.policy.fields import ManifestError, check_nested_value_limit, quote
-from weave.npc.policy.manifests import Manifest, could_be_policy, find_manifest_parser, intended_kind
-from weave.npc.policy.objects import DEFAULT_NAMESPACE
+from weave.npc.policy.parsing.fields import ManifestError, check_nested_value_limit, quote
+from weave.npc.policy.parsing.manifests import Manifest, could_be_policy, find_manifest_parser, intended_kind
+from weave.npc.policy.parsing.objects import DEFAULT_NAMESPACE
 from weave.npc.source.documents import decode_manifest_text, read_documents
 from weave.npc.source.store import NAMESPACED, Object, ObjectKey, read_object_key
 

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from weave.model.labels import LABELS_UNKNOWN, Labels, namespaces_of
-from weave.npc.policy.groups import collect_references
-from weave.npc.policy.manifests import NAME_LABEL, Manifest, add_undeclared_namespaces, build_snapshot
-from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.matrix import replace_policies
+from weave.model.containers.labels import LABELS_UNKNOWN, Labels, namespaces_of
+from weave.npc.policy.evaluation.groups import collect_references
+from weave.npc.policy.evaluation.matching import PolicyIndex
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import Direction, NamespacedName, Pod
+from weave.npc.policy.parsing.manifests import NAME_LABEL, Manifest, add_undeclared_namespaces, build_snapshot
 from weave.npc.source.network_set import parse_if_valid
 from weave.npc.source.store import PolicyStore
 

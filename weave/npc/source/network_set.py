@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from weave.api.policy_set import PolicySetReport, ReplacedPolicyReport
-from weave.npc.policy.fields import ManifestError, expect_object
-from weave.npc.policy.manifests import POLICIES, parse_manifest
+from weave.npc.policy.parsing.fields import ManifestError, expect_object
+from weave.npc.policy.parsing.manifests import POLICIES, parse_manifest
 from weave.npc.source.store import (
     ObjectChanged,
     ObjectRemoved,

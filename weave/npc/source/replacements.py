@@ -4,10 +4,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from weave.api.policy_set import ReplacedPolicyReport, ReplacementDecision
-from weave.npc.policy.manifests import Manifest, build_snapshot
-from weave.npc.policy.matching import PolicyIndex, tier_rules_of
+from weave.npc.policy.evaluation.matching import PolicyIndex, tier_rules_of
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Tier, TierAction
 from weave.npc.policy.origins import add_network_policies, select_origins
+from weave.npc.policy.parsing.manifests import Manifest, build_snapshot
 from weave.npc.source.network_set import parse_if_valid
 from weave.npc.source.store import PolicyStore
 

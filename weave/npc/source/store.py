@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol, assert_never
 
-from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND
-from weave.npc.policy.fields import Fields, ManifestError, expect_object, quote
-from weave.npc.policy.manifests import POLICIES, READERS, Manifest, parse_manifest
 from weave.npc.policy.model import ClusterPolicy, ClusterSnapshot, NamespacedName, NetworkPolicy, TranslatedCiliumPolicy
-from weave.npc.policy.objects import namespace_of, parse_object_metadata
+from weave.npc.policy.parsing.cilium import CILIUM_KIND, CLUSTERWIDE_KIND
+from weave.npc.policy.parsing.fields import Fields, ManifestError, expect_object, quote
+from weave.npc.policy.parsing.manifests import POLICIES, READERS, Manifest, parse_manifest
+from weave.npc.policy.parsing.objects import namespace_of, parse_object_metadata
 
 type Object = Mapping[str, object]
 

@@ -14,19 +14,19 @@ from weave.api.control import (
     DetachSpec,
     SecondaryInterfaceAttachment,
 )
+from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels
 from weave.api.errors import NotFound
-from weave.api.ignored_labels import close_misspelt_policy_labels
 from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
 from weave.controllers.report_rows import EndpointHistory
 from weave.errors import LocalError
 from weave.model.addresses import IPInterface
-from weave.model.bridge_services import bridge_services_to_json
-from weave.model.foreign_interfaces import foreign_interface_to_json
-from weave.model.labels import split_labels
-from weave.model.policy_labels import encode_policy_labels
-from weave.model.withheld_labels import check_container_labels
+from weave.model.containers.bridge_services import bridge_services_to_json
+from weave.model.containers.foreign_interfaces import foreign_interface_to_json
+from weave.model.containers.labels import split_labels
+from weave.model.containers.policy_labels import encode_policy_labels
+from weave.model.containers.withheld_labels import check_container_labels
 from weave.net.naming import host_veth_name
 from weave.router.control import RouterControl
 

@@ -1,11 +1,11 @@
 """Operations that read a router's state: report, status pages, traces, checks and metrics."""
 
+from weave.api.diagnosis.trace import render_trace
 from weave.api.errors import FeatureDisabled, NotFound
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import ApiReply
 from weave.api.text.check import render_check
 from weave.api.text.status import PARTS, render_overview, render_status_page, status_page_to_json
-from weave.api.trace import render_trace
 from weave.router.control import RouterControl
 
 _ENDPOINT = "An address, a name, a container id or its prefix, NAMESPACE/POD, a peer, or `host` for this host."
@@ -114,7 +114,7 @@ async def _get_support_bundle(control: RouterControl, _call: ApiCall) -> ApiRepl
 )
 async def _get_metrics(control: RouterControl, call: ApiCall) -> ApiReply:
     # Imported at the first request: the Prometheus library is large, and many routers never need it.
-    from weave.api.metrics import CONTENT_TYPE, render_metrics
+    from weave.api.monitoring.metrics import CONTENT_TYPE, render_metrics
 
     text = render_metrics(control.report(), [*control.metrics(), *call.get_api_metrics()])
     return ApiReply(text, content_type=CONTENT_TYPE)

@@ -9,13 +9,13 @@ from pathlib import Path
 import trio
 
 from store import Store
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.server.app import ApiStatistics
 from weave.api.server.serve import serve_app
 from weave.clock import sleep_aligned_to_second
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
@@ -26,30 +26,30 @@ from weave.logs import fields
 from weave.model.addresses import IPInterface
 from weave.model.names import PeerName
 from weave.net.datapath import Datapath
-from weave.runtimes.docker.bridge_names import BridgeNameTracker
-from weave.runtimes.docker.bridge_services import BridgeServiceTracker
-from weave.runtimes.docker.cache import ContainerCache
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import DockerApiClient
+from weave.runtimes.docker.client.events import DockerEventWatcher
+from weave.runtimes.docker.client.process import DaemonProcess
 from weave.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.runtimes.docker.connectivity.gwbridge import GwbridgeCreator, list_reserved_subnets
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.images import LabelOriginRecord
+from weave.runtimes.docker.containers.inventory import DockerInventory
+from weave.runtimes.docker.containers.late_start import start_failed_containers
+from weave.runtimes.docker.containers.reattach import ContainerReattacher
+from weave.runtimes.docker.dns.bridge_names import BridgeNameTracker
+from weave.runtimes.docker.dns.bridge_services import BridgeServiceTracker
+from weave.runtimes.docker.dns.names import DockerDnsController
 from weave.runtimes.docker.driver.aliases import DRIVER, socket_path, symlink_driver_aliases
 from weave.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.runtimes.docker.driver.ipam import DockerIpamDriver
 from weave.runtimes.docker.driver.network import DockerDriver
 from weave.runtimes.docker.driver.policy_labels import PolicyLabelRecord
 from weave.runtimes.docker.driver.protocol import build_plugin_app
-from weave.runtimes.docker.engine import DockerApiClient
-from weave.runtimes.docker.events import DockerEventWatcher
 from weave.runtimes.docker.extra_networks import DockerSecondaryNetworks
 from weave.runtimes.docker.failures import DockerFailures
 from weave.runtimes.docker.forward_policy import ForwardPolicyManager
 from weave.runtimes.docker.hairpin import HairpinRule
-from weave.runtimes.docker.images import LabelOriginRecord
-from weave.runtimes.docker.inventory import DockerInventory
-from weave.runtimes.docker.late_start import start_failed_containers
-from weave.runtimes.docker.names import DockerDnsController
-from weave.runtimes.docker.process import DaemonProcess
-from weave.runtimes.docker.reattach import ContainerReattacher
 from weave.runtimes.docker.removal import remove_gateway_network, remove_networks
 from weave.runtimes.docker.service_labels import ServiceLabelController
 from weave.runtimes.secondary.controller import SecondaryInterfaceController

@@ -20,9 +20,9 @@ from weave.cni.selections import assign_interface_names, parse_network_selection
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import LocalError
 from weave.logs import fields
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import DockerContainer
-from weave.runtimes.docker.reattach import DOCKER_ID, Key
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer
+from weave.runtimes.docker.containers.reattach import DOCKER_ID, Key
 from weave.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.runtimes.secondary.records import ContainerCniContext, SecondaryInterfaceRecord
 

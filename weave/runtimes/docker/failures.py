@@ -17,21 +17,21 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.findings import THIS_HOST, ContainerRef, Finding, FindingType, Qualifier
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, FindingType, Qualifier
+from weave.api.monitoring.workloads import compose_workload_of
 from weave.api.networks import NetworkReport
-from weave.api.workloads import compose_workload_of
 from weave.errors import EnvironmentFailure
-from weave.model.deployments import PROJECTS
-from weave.model.labels import compose_service_of
-from weave.model.runtime_containers import Health
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import NOT_INSPECTED, DockerContainer
-from weave.runtimes.docker.daemon import DockerDaemon
-from weave.runtimes.docker.desired_state import Deployment, DesiredState, ExitHistory, is_finished_job
+from weave.model.containers.deployments import PROJECTS
+from weave.model.containers.labels import compose_service_of
+from weave.model.containers.runtime_containers import Health
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import JoiningContainer, NoSuchObject
+from weave.runtimes.docker.client.events import SIGNAL, ContainerEvent
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import NOT_INSPECTED, DockerContainer
+from weave.runtimes.docker.containers.desired_state import Deployment, DesiredState, ExitHistory, is_finished_job
 from weave.runtimes.docker.driver.ipam import DEFERRED
 from weave.runtimes.docker.driver.protocol import Request
-from weave.runtimes.docker.engine import JoiningContainer, NoSuchObject
-from weave.runtimes.docker.events import SIGNAL, ContainerEvent
 from weave.runtimes.docker.releases import read_deployments
 from weave.system.concurrency import gather
 

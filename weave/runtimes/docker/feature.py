@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.controllers.component import Feature, Stage
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.router_core import RouterCore
 from weave.model.addresses import IPAddress
 from weave.runtimes.published_ports.feature import PublishedPorts

@@ -11,10 +11,10 @@ import logging
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.system.commands import first_line, run_program
 
 log = logging.getLogger("weave.docker")

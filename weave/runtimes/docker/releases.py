@@ -10,8 +10,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from weave.model.deployments import LEASE_S, count_required_containers
-from weave.runtimes.docker.desired_state import Deployment
+from weave.model.containers.deployments import LEASE_S, count_required_containers
+from weave.runtimes.docker.containers.desired_state import Deployment
 from weave.system.text_files import read_file
 
 MAX_COMPOSE_FILE_BYTES = 16 << 20

@@ -6,10 +6,10 @@ Docker cannot remove a network without its driver, and waits for the missing dri
 from weave.api.errors import Conflict
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.daemon import DockerDaemon
-from weave.runtimes.docker.engine import START_DEADLINE_S, NoSuchObject
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import START_DEADLINE_S, NoSuchObject
+from weave.runtimes.docker.containers.cache import ContainerCache
 
 
 async def remove_networks(

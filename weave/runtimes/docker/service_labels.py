@@ -1,9 +1,9 @@
 """Define a service whenever a Docker container with the label `weave.service` starts."""
 
-from weave.api.services import LABEL
+from weave.api.traffic.services import LABEL
 from weave.controllers.containers.runtime_labels import LabelledServices
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import DockerContainer
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer
 
 
 class ServiceLabelController:

@@ -9,13 +9,13 @@ import trio
 
 from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.ips.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
 from weave.model.addresses import IPNetwork
-from weave.model.runtime_containers import Health, Unready
+from weave.model.containers.runtime_containers import Health, Unready
 from weave.runtimes.podman.health import HealthLogReader
 from weave.system.reconciler import Reconciler
 

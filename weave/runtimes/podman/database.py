@@ -22,8 +22,8 @@ from typing import Any
 from weave.controllers.containers.runtime_labels import with_volume_label
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import ip_address
-from weave.model.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, Labels
-from weave.model.runtime_containers import ContainerNetworking, PublishedPort
+from weave.model.containers.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, Labels
+from weave.model.containers.runtime_containers import ContainerNetworking, PublishedPort
 from weave.runtimes.podman.boltdb import BoltFile
 from weave.runtimes.podman.processes import BOLT_FILE
 from weave.system.text_files import read_file

@@ -13,8 +13,8 @@ from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.lazy import LazyFeature, late_import
 from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.controllers.router_core import RouterCore
-from weave.model.labels import Labels
-from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
+from weave.model.containers.labels import Labels
+from weave.model.containers.runtime_containers import ContainerDetails, RuntimeContainer
 from weave.runtimes.podman.identity import is_podman_attachment, is_podman_cni_container
 from weave.runtimes.published_ports.feature import PublishedPorts
 

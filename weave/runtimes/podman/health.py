@@ -8,9 +8,9 @@ import json
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from weave.model.runtime_containers import Health
+from weave.model.containers.runtime_containers import Health
 from weave.runtimes.podman.processes import list_podman_processes
-from weave.system.procfs import PROC
+from weave.system.linux.procfs import PROC
 from weave.system.text_files import read_file
 
 MAX_LOG_BYTES = 1 << 20

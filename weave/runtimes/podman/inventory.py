@@ -8,13 +8,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
-from weave.model.image_labels import find_inherited_namespace_keys, list_namespace_keys
-from weave.model.labels import Labels
-from weave.model.runtime_containers import RuntimeContainer
+from weave.model.containers.image_labels import find_inherited_namespace_keys, list_namespace_keys
+from weave.model.containers.labels import Labels
+from weave.model.containers.runtime_containers import RuntimeContainer
 from weave.runtimes.podman.database import ContainerCreation, PodmanContainer, read_containers
 from weave.runtimes.podman.identity import is_container_id
 from weave.runtimes.podman.processes import MAX_CONFIG_BYTES, find_databases, find_image_config, list_podman_processes
-from weave.system.procfs import PROC
+from weave.system.linux.procfs import PROC
 from weave.system.text_files import read_file
 
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.ignored_labels import close_misspelt_policy_labels, find_misspelt_policy_labels
-from weave.api.services import LABEL as SERVICE_LABEL
+from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels, find_misspelt_policy_labels
 from weave.api.text.ids import short_id
+from weave.api.traffic.services import LABEL as SERVICE_LABEL
 from weave.controllers.component import Component
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import DefineService, LabelledServices, labels_for_policy_selectors
@@ -23,14 +23,14 @@ from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.errors import EnvironmentFailure, LocalError
 from weave.hooks import Hook
 from weave.logs import fields
-from weave.model.labels import LABELS_UNKNOWN, Labels
-from weave.model.policy_labels import DENY_ALL, POLICY_LABELS, override_labels
-from weave.model.runtime_containers import ContainerDetails, Health
-from weave.model.withheld_labels import check_container_labels
+from weave.model.containers.labels import LABELS_UNKNOWN, Labels
+from weave.model.containers.policy_labels import DENY_ALL, POLICY_LABELS, override_labels
+from weave.model.containers.runtime_containers import ContainerDetails, Health
+from weave.model.containers.withheld_labels import check_container_labels
 from weave.runtimes.podman.database import PodmanContainer, read_containers
 from weave.runtimes.podman.identity import is_podman_attachment
 from weave.runtimes.podman.processes import find_databases
-from weave.system.procfs import PROC
+from weave.system.linux.procfs import PROC
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import StatSignature, stat_signature
 

@@ -19,8 +19,8 @@ from weave.cni.netconf import NetConf
 from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import CniCall, CniCommand, RawCniRequest, cni_call_from_environment
 from weave.controllers.cni.readiness import CniAddPreconditions
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.exposure import GatewayPurpose, HostExposure
+from weave.controllers.containers.ips.addresses import AddressManager
+from weave.controllers.containers.ips.exposure import GatewayPurpose, HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-from weave.system.procfs import PROC, list_pids, read_process_file
+from weave.system.linux.procfs import PROC, list_pids, read_process_file
 from weave.system.text_files import read_file
 
 SQLITE_FILE = "db.sql"

@@ -11,12 +11,12 @@ from collections.abc import Callable, Collection, Sequence
 from store import Store
 from store.changes import Change
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.cni.netavark import PortMapping, default_route_metric, read_port_mappings
 from weave.cni.reading import decode_cni_config
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.errors import EnvironmentFailure
 from weave.logs import fields

@@ -16,12 +16,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from weave.cni.netavark import PROTOCOLS, PortMapping
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.model.protocols import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.hooks import PUBLISHED
-from weave.nft.host_snat import host_snat
 from weave.nft.marks import VIA_PUBLISHED_PORT
+from weave.nft.rules.host_snat import host_snat
 from weave.nft.table import IP, Chain, NftSet, Table, base_chain, commented_rule
 
 KINDS = tuple((protocol, version) for protocol in PROTOCOLS for version in IP)

@@ -27,7 +27,7 @@ from weave.cni.versions import OLDEST, supports_check
 from weave.controllers.cni.delegation import run_plugin
 from weave.controllers.cni.server import CniPlugin, to_cni_error
 from weave.controllers.component import Component
-from weave.controllers.containers.leases import read_netns_inode
+from weave.controllers.containers.ips.leases import read_netns_inode
 from weave.controllers.containers.records import ContainerLocks
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError

@@ -18,15 +18,15 @@ import trio
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.api import codes
-from weave.api.findings import THIS_HOST, Finding
-from weave.api.ignored_labels import MAX_KEYS, ignored_pod_key_finding
+from weave.api.diagnosis.findings import THIS_HOST, Finding
+from weave.api.diagnosis.ignored_labels import MAX_KEYS, ignored_pod_key_finding
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.stored_table import document_table
 from weave.logs import fields
-from weave.model.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_key_of, read_pod_labels
+from weave.model.containers.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_key_of, read_pod_labels
 
 TABLE = "router.pods"
 USED = b"used"

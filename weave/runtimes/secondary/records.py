@@ -10,7 +10,7 @@ from weave.api.control import SecondaryInterfaceAttachment
 from weave.cni.extra import SecondaryInterfaceSpec, extract_addresses_and_mac, read_secondary_interface
 from weave.cni.reading import MAX_ITEMS, MAX_TEXT_CHARACTERS, JsonFields, decode_cni_config
 from weave.cni.request import parse_cni_args
-from weave.controllers.containers.leases import read_netns_inode
+from weave.controllers.containers.ips.leases import read_netns_inode
 from weave.controllers.stored_table import INTERFACE_KEY, InvalidRow, StoredTable
 from weave.schema import Codec, Key, Record, integer, list_of, nullable, text
 from weave.wire import expect_map

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from weave.model.addresses import IPAddress, IPNetwork
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.traffic.balancing.pools import PROTOCOLS, BackendAddress, Frontend, Pool, PoolChanges, Pools
 
 NO_POOL = Pool(())

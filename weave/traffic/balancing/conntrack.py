@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG, NatEntry, destroy_client_socket
+from weave.netlink.netfilter.conntrack import NETLINK_SOCK_DIAG, NatEntry, destroy_client_socket
 from weave.nft.conntrack import StaleEntryFilter, delete_entries, read_entries
 from weave.traffic.balancing.connections import BackendPoolSnapshot, build_missing_dnat_predicate
 from weave.traffic.balancing.pools import Frontend

@@ -12,7 +12,7 @@ from struct import Struct
 
 from weave.model.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message
-from weave.netlink.nftables import NFPROTO_INET, NftSetElement, add_elements, delete_elements, wrap_in_batch
+from weave.netlink.netfilter.nftables import NFPROTO_INET, NftSetElement, add_elements, delete_elements, wrap_in_batch
 from weave.nft.hooks import TableName
 from weave.nft.table import IP
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS, PROTOCOLS, Frontend

@@ -8,7 +8,7 @@ import trio
 from weave.errors import WeaveError
 from weave.logs import fields
 from weave.model.addresses import IPAddress
-from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
+from weave.netlink.netfilter.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.header_rewrites import can_rewrite_headers
 from weave.nft.hooks import TableName

@@ -7,8 +7,8 @@ from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.system.concurrency import poll_until
 from weave.traffic.bgp.anycast import AnycastAddressTracker
-from weave.traffic.vip.election import VipRequest
-from weave.traffic.vip.reasons import NO_INTERFACE, IneligibilityReason
+from weave.traffic.vip.core.election import VipRequest
+from weave.traffic.vip.core.reasons import NO_INTERFACE, IneligibilityReason
 
 
 class VipClaims(Protocol):

@@ -15,9 +15,9 @@ from typing import NoReturn
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.monitoring.samples import Metric, Sample, SampleKind
 from weave.api.report import BgpReport
-from weave.api.samples import Metric, Sample, SampleKind
 from weave.config.bgp import BgpPeerConfig
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError

@@ -8,7 +8,7 @@ from weave.controllers.router_core import RouterCore
 from weave.traffic.external_ips.dnat import DnatController
 from weave.traffic.load_balancers.controller import LoadBalancerServiceTracker
 from weave.traffic.services.controller import ServiceController
-from weave.traffic.vip.election import AnnouncerKind
+from weave.traffic.vip.core.election import AnnouncerKind
 from weave.traffic.vip.feature import VipFeature
 
 

@@ -6,8 +6,8 @@ from typing import Protocol
 
 import trio
 
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.ips.exposure import HostExposure
 from weave.ipam.allocators import Allocators
 from weave.model.addresses import IPAddress
 from weave.traffic.bgp.prefixes import AdvertisedPrefixes, prefixes_to_advertise

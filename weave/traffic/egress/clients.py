@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable, Sequence
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.egress import LABEL
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.api.traffic.egress import LABEL
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange

@@ -7,13 +7,13 @@ import trio
 
 from weave.api.control import ContainerAttachment
 from weave.model.addresses import IPAddress
+from weave.system.daemon.resources import OutOfResources
 from weave.system.reconciler import Reconciler
-from weave.system.resources import OutOfResources
 from weave.traffic.egress.clients import EgressClientTracker
 from weave.traffic.egress.reroute import EXTERNAL_ADDRESS, ContainerRerouter
 from weave.traffic.egress.ruleset import EgressTableContents
 from weave.traffic.egress.table_controller import EgressTableController
-from weave.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
+from weave.traffic.vip.kernel.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
 
 START_POLL_INTERVAL_S = 0.05
 """The poll interval for that route. Docker starts the container's process about 50 ms after it has added the route."""

@@ -11,13 +11,13 @@ from collections.abc import Collection, Iterable
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.egress import EgressReport, EgressRule, egress_rule_label
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.errors import Conflict, NotFound
-from weave.api.vip import vip_configuration_warnings
-from weave.api.virtual_servers import VirtualServer
+from weave.api.traffic.egress import EgressReport, EgressRule, egress_rule_label
+from weave.api.traffic.vip import vip_configuration_warnings
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.hosts.directory import HostDirectory
 from weave.errors import EnvironmentFailure, LocalError, WeaveError

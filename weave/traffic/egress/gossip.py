@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import blake2s
 
-from weave.api.egress import (
+from weave.api.traffic.egress import (
     MAX_SELECTOR_CHARACTERS,
     MAX_SELECTORS,
     EgressRule,

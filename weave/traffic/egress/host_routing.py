@@ -2,8 +2,8 @@
 
 import trio
 
-from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.networks.vip_gateways import VipGatewayController
+from weave.controllers.containers.ips.exposure import HostExposure
+from weave.controllers.networks.firewall.vip_gateways import VipGatewayController
 from weave.model.addresses import IPAddress
 from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler

@@ -19,18 +19,18 @@ from weave.model.addresses import IPAddress
 from weave.model.protocols import IPPROTO_TCP
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import FiveTuple, NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NftSetElement, element_transaction
+from weave.netlink.netfilter.conntrack import FiveTuple, NatEntry
+from weave.netlink.netfilter.nftables import NftSetElement, element_transaction
 from weave.nft.conntrack import read_entries
 from weave.nft.hooks import EGRESS_REDIRECT, INGRESS_ZONE, TRANSIT_ZONE
 from weave.nft.managed import ManagedTable
-from weave.system.proc_net import TCP_LISTEN, TCP_TIME_WAIT
+from weave.system.daemon.resources import raise_if_out_of_resources
+from weave.system.linux.proc_net import TCP_LISTEN, TCP_TIME_WAIT
+from weave.system.linux.tcp_sockets import TcpSocket, read_tcp_sockets
 from weave.system.reconciler import Reconciler
-from weave.system.resources import raise_if_out_of_resources
-from weave.system.tcp_sockets import TcpSocket, read_tcp_sockets
 from weave.traffic.egress.ruleset import EgressTableContents, inbound_set_element
-from weave.traffic.vip.nat_entries import is_masqueraded, is_udp_or_open_tcp
+from weave.traffic.vip.connections.nat_entries import is_masqueraded, is_udp_or_open_tcp
 
 log = logging.getLogger("weave.egress")
 

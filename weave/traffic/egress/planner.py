@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Mapping
 
-from weave.api.egress import EgressRule
+from weave.api.traffic.egress import EgressRule
 from weave.config.settings import Settings
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.presence.controller import PresenceController
-from weave.dns.upstream import read_host_resolvers
+from weave.dns.forwarder.upstream import read_host_resolvers
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.names import PeerName
@@ -22,7 +22,7 @@ from weave.traffic.egress.state import (
     find_source_routes,
 )
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.election import VipRequest
+from weave.traffic.vip.core.election import VipRequest
 
 _MAC_PURPOSE = "egress"
 

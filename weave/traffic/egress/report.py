@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-from weave.api.egress import LABEL, EgressReport, EgressRule
 from weave.api.text.ids import short_id
+from weave.api.traffic.egress import LABEL, EgressReport, EgressRule
 from weave.controllers.hosts.nicknames import HostMatch
 from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress

@@ -22,8 +22,8 @@ from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_address,
 from weave.net.containers.namespace_state import DEFAULT_DESTINATION, NamespaceRoute, NamespaceScope, NamespaceState
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.netlink.policy_routing import SocketRule
 from weave.netlink.replies import KernelRoute, read_route
 from weave.nft.conntrack import StaleEntryFilter, delete_stale
@@ -31,7 +31,7 @@ from weave.nft.hooks import EGRESS_REROUTE
 from weave.nft.marks import VIA_EGRESS_IP
 from weave.nft.routing import REROUTE_PRIORITY, REROUTE_TABLE
 from weave.traffic.egress.ruleset import EgressTableContents, is_query_to, reroute_table
-from weave.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S
+from weave.traffic.vip.kernel.container_route import ROUTE_CHECK_INTERVAL_S
 
 EXTERNAL_ADDRESS = ip_address("192.0.2.1")
 """The destination of the route lookup that finds the default route. No packet is sent."""

@@ -1,9 +1,9 @@
 """The API operations on egress rules."""
 
-from weave.api.egress import parse_egress_rule, parse_selector, parse_via_host, render_egress_rules
 from weave.api.errors import NotFound
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import DONE, ApiReply
+from weave.api.traffic.egress import parse_egress_rule, parse_selector, parse_via_host, render_egress_rules
 from weave.model.addresses import parse_address
 from weave.traffic.egress.controller import EgressController
 from weave.traffic.egress.gossip import parse_via_rules

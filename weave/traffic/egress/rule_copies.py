@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from weave.api.egress import EgressRule
+from weave.api.traffic.egress import EgressRule
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure

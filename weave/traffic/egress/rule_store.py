@@ -6,7 +6,7 @@ from pathlib import Path
 import trio
 
 from store import Store
-from weave.api.egress import EgressRule
+from weave.api.traffic.egress import EgressRule
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import SYNC_TIMEOUT_S

@@ -33,14 +33,12 @@ from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.model.networks import outermost_subnets
 from weave.model.protocols import DNS_PORT, IPPROTO_TCP
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.conntrack import FiveTuple, NatEntry
-from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
-from weave.nft import egress_probes
-from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
+from weave.netlink.netfilter.conntrack import FiveTuple, NatEntry
+from weave.netlink.netfilter.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.hooks import (
     EGRESS,
     EGRESS_REDIRECT,
@@ -61,6 +59,8 @@ from weave.nft.marks import (
     SOURCE_ROUTE,
     VIA_EGRESS_IP,
 )
+from weave.nft.rules import egress_probes
+from weave.nft.rules.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, base_chain, element_command
 from weave.traffic.egress.gossip import VIA_KEYS
 from weave.traffic.egress.state import SourceRoute

@@ -3,9 +3,9 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from weave.api.egress import LABEL, EgressRule, parse_egress_label
-from weave.api.via import FORWARDER_PREFIX
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.api.traffic.egress import LABEL, EgressRule, parse_egress_label
+from weave.api.traffic.via import FORWARDER_PREFIX
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.mesh.views import ConnectionView, PeerView
 from weave.model.addresses import (
     IPAddress,
@@ -16,12 +16,12 @@ from weave.model.addresses import (
     parse_address,
     parse_host_ip,
 )
-from weave.model.labels import LABELS_UNKNOWN
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 from weave.nft.marks import SOURCE_ROUTE
-from weave.traffic.vip.election import VipRequest
-from weave.traffic.vip.eligibility import LanSnapshot, Nic
+from weave.traffic.vip.core.election import VipRequest
+from weave.traffic.vip.core.eligibility import LanSnapshot, Nic
 
 _REQUEST = VipRequest("what containers send outside", allows_bgp=False)
 """The purpose is a released value of the report."""

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.controllers.networks.firewall.vip_gateways import GatewayUser, VipGatewayController
 from weave.controllers.synced import InitialGossipSync
 from weave.hooks import Hook
 from weave.model.addresses import IPAddress, ip_address, unspecified_address
@@ -33,7 +33,7 @@ from weave.traffic.egress.ruleset import (
 )
 from weave.traffic.egress.state import vip_requests
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.election import VipRequest
+from weave.traffic.vip.core.election import VipRequest
 
 EGRESS_CONTAINER = "weave:egress"
 """The addressless endpoint that receives egress traffic from other hosts."""

@@ -15,10 +15,10 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.presence.controller import PresenceController
 from weave.errors import WeaveError
 from weave.mesh.gossip.entries import ChannelChange
@@ -28,7 +28,7 @@ from weave.net.model import Endpoint
 from weave.net.naming import bridge_mac
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import element_transaction
+from weave.netlink.netfilter.nftables import element_transaction
 from weave.nft.conntrack import DEBOUNCE_S as CONNTRACK_DEBOUNCE_S
 from weave.nft.hooks import HOST_PORTS, RELAYS, VIP_DNAT, VIP_RETURN_PATH, VIP_SNAT, TableName
 from weave.nft.managed import ManagedTable
@@ -50,9 +50,9 @@ from weave.traffic.external_ips.ruleset import (
     missing_backend_set_elements,
     return_path_tables,
 )
-from weave.traffic.vip.conntrack import repair_br_netfilter_entries
+from weave.traffic.vip.connections.conntrack import repair_br_netfilter_entries
+from weave.traffic.vip.connections.handover import REBALANCE_DELAY_S
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.handover import REBALANCE_DELAY_S
 
 DEBOUNCE_S = 0.01
 RELAY_DEBOUNCE_S = 0.2

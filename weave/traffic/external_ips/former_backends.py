@@ -15,8 +15,8 @@ from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.nft.conntrack import read_entries
-from weave.system.proc_net import TCP_LISTEN, TCP_TIME_WAIT
-from weave.system.tcp_sockets import TcpSocket, read_tcp_sockets
+from weave.system.linux.proc_net import TCP_LISTEN, TCP_TIME_WAIT
+from weave.system.linux.tcp_sockets import TcpSocket, read_tcp_sockets
 from weave.traffic.balancing.pools import BackendAddress, Frontend
 
 

@@ -13,11 +13,11 @@ import trio
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
 from weave.model.protocols import IPPROTO_TCP
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.conntrack import StaleEntryFilter
 from weave.system.reconciler import Reconciler
 from weave.traffic.balancing.pools import BackendAddress, Frontend
-from weave.traffic.vip.conntrack import swap_entry_directions
+from weave.traffic.vip.connections.conntrack import swap_entry_directions
 
 BackendsByFrontend = Mapping[Frontend, Collection[BackendAddress]]
 

@@ -26,13 +26,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
-from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
-from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
+from weave.netlink.netfilter.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.hooks import INGRESS_ZONE, TUNNELS, VIP_RETURN_PATH, VIP_SNAT
-from weave.nft.host_snat import host_snat
 from weave.nft.marks import FROM_EXTERNAL, PROXY_TO_LOCAL, RP_FILTER_BYPASS, VIA_PUBLISHED_PORT
-from weave.nft.snat_marker import IS_SNATED, MARKER_CHAIN, mark_forwarded_rule, marker_chain
+from weave.nft.rules.connections import IS_CLOSING, SHORT_TIMEOUT
+from weave.nft.rules.host_snat import host_snat
+from weave.nft.rules.snat_marker import IS_SNATED, MARKER_CHAIN, mark_forwarded_rule, marker_chain
 from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
 from weave.traffic.balancing.ruleset import SEED, SET_HANDOVER_ZONE

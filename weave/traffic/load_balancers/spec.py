@@ -10,9 +10,9 @@ from ipaddress import collapse_addresses
 from itertools import product
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.vip import VipOwnerPolicy
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.virtual_servers import VirtualServer
+from weave.api.traffic.vip import VipOwnerPolicy
 from weave.cni.reading import JsonFields, invalid_config_error
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
@@ -20,7 +20,7 @@ from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_net
 from weave.model.names import PeerName
 from weave.traffic.balancing.hosts import UsableBackendHosts
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
-from weave.traffic.vip.election import VipRequest
+from weave.traffic.vip.core.election import VipRequest
 
 MAX_NAMES = 3
 """The maximum number of service names in the report of one VIP."""

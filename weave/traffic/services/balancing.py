@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from weave.api.services import ServicePort
+from weave.api.traffic.services import ServicePort
 from weave.model.addresses import IPAddress, IPNetwork
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap

@@ -7,7 +7,7 @@ from weave.api.control import ContainerAttachment
 from weave.errors import WeaveError
 from weave.logs import fields
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.nftables import NOT_FOUND, delete_table, wrap_in_batch
+from weave.netlink.netfilter.nftables import NOT_FOUND, delete_table, wrap_in_batch
 from weave.nft.hooks import SERVICES, TableOwner, tables_owned_by
 from weave.nft.presence import FAMILIES
 from weave.traffic.services.namespaces import ServiceClient, attachments_to_clients, run_in_client_namespaces

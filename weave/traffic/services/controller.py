@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 import trio
 
 from weave.controllers.component import Component
-from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.containers.gossip.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.synced import InitialGossipSync
 from weave.hooks import AsyncHook, Hook

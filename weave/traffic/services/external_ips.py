@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from weave.api.errors import Conflict
-from weave.api.services import ANY, ServiceSpec
-from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.api.traffic.services import ANY, ServiceSpec
+from weave.controllers.networks.firewall.vip_gateways import GatewayUser, VipGatewayController
 from weave.errors import LocalError
 from weave.model.address_ranges import AddressRanges
 from weave.model.addresses import IPAddress, IPNetwork, parse_address
@@ -16,7 +16,7 @@ from weave.traffic.services.definitions.port_conflicts import PortConflict, find
 from weave.traffic.services.gossip import Service
 from weave.traffic.services.state import ServiceState
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.election import VipRequest, merge_requests
+from weave.traffic.vip.core.election import VipRequest, merge_requests
 
 SOURCE = "services"
 MAX_CONFLICTS = 10

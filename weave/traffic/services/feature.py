@@ -5,7 +5,7 @@ from functools import partial
 from weave.controllers.component import Feature
 from weave.controllers.replicated import GossipTable, ReplicatedMap
 from weave.controllers.router_core import RouterCore
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.model.addresses import IPAddress
 from weave.traffic.external_ips.dnat import DnatController
 from weave.traffic.services import routes

@@ -4,11 +4,17 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
 from weave.api import codes
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.report import EndpointReport
-from weave.api.services import BackendReport, ServiceReport, parse_port, parse_selector_labels, service_add_command
 from weave.api.text.hosts import EXPOSE
-from weave.api.virtual_servers import VirtualServer
+from weave.api.traffic.services import (
+    BackendReport,
+    ServiceReport,
+    parse_port,
+    parse_selector_labels,
+    service_add_command,
+)
 from weave.model.addresses import IPAddress, ip_address, ip_interface
 from weave.model.networks import NetworkMap
 from weave.traffic.services.definitions.port_conflicts import PortConflict

@@ -27,7 +27,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from weave.api.services import (
+from weave.api.traffic.services import (
     MAX_PORTS,
     HealthCheck,
     ServicePort,
@@ -37,8 +37,8 @@ from weave.api.services import (
     parse_health_check,
     parse_port,
 )
-from weave.api.via import MAX_TARGETS, parse_targets
-from weave.api.vip import MAX_NAMED_HOSTS, check_vip, is_unicast, parse_nicknames
+from weave.api.traffic.via import MAX_TARGETS, parse_targets
+from weave.api.traffic.vip import MAX_NAMED_HOSTS, check_vip, is_unicast, parse_nicknames
 from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.errors import LocalError
 from weave.mesh import channels

@@ -16,7 +16,7 @@ from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.net.host.namespace import OWN, namespace, run_in_each_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.system.resources import max_concurrent_operations
+from weave.system.daemon.resources import max_concurrent_operations
 
 SIOCGIFHWADDR = 0x8927
 BATCH_SIZE = 200

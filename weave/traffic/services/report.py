@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Mapping
 
-from weave.api.services import BackendReport, ServiceReport
-from weave.api.vip import VipReport
+from weave.api.traffic.services import BackendReport, ServiceReport
+from weave.api.traffic.vip import VipReport
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.traffic.services.definitions.networks import subnet_of_backend

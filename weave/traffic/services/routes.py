@@ -3,7 +3,7 @@
 from weave.api.address_request import parse_address_requests
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
-from weave.api.services import (
+from weave.api.traffic.services import (
     MAX_CHECK_INTERVAL_S,
     MAX_CHECK_TIMEOUT_S,
     ServiceSpec,
@@ -13,8 +13,8 @@ from weave.api.services import (
     parse_port,
     render_services,
 )
-from weave.api.via import forwarder_selector, parse_targets
-from weave.api.vip import parse_nicknames
+from weave.api.traffic.via import forwarder_selector, parse_targets
+from weave.api.traffic.vip import parse_nicknames
 from weave.traffic.services.definitions.commands import ServiceCommands
 from weave.traffic.services.status import ServiceStatusReader
 from weave.traffic.vip.routes import OWNER_FIELDS, read_owner_policy

@@ -8,7 +8,7 @@ conflict: two hosts have extended one service to further networks, and the loser
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from weave.api.services import parse_selector_labels, service_label_selector
+from weave.api.traffic.services import parse_selector_labels, service_label_selector
 from weave.controllers.lww import LwwMap, PerPeerMap
 from weave.hooks import Hook
 from weave.model.addresses import IPAddress

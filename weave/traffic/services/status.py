@@ -8,11 +8,11 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.monitoring.samples import Metric, Sample, SampleKind
 from weave.api.report import EndpointReport
-from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.services import ServiceReport, duplicate_service_warnings
 from weave.api.text.ids import short_id
+from weave.api.traffic.services import ServiceReport, duplicate_service_warnings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.presence.controller import PresenceController
 from weave.mesh.service import MeshService

@@ -9,7 +9,7 @@ from math import ceil, inf
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.ips.exposure import HostExposure
 from weave.controllers.presence.controller import PresenceController
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook
@@ -27,8 +27,8 @@ from weave.traffic.services.external_ips import ExternalIpController
 from weave.traffic.services.namespaces import ServiceClient
 from weave.traffic.services.publish.controller import PortPublisher
 from weave.traffic.services.state import ServiceState
+from weave.traffic.vip.connections.handover import REBALANCE_DELAY_S
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.handover import REBALANCE_DELAY_S
 
 DEBOUNCE_S = 0.01
 RESYNC_S = 30.0

@@ -18,7 +18,7 @@ from weave.logs import fields
 from weave.net.host.namespace import namespace, run_in_netns
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink
-from weave.netlink.nftables import get_generation, read_generation
+from weave.netlink.netfilter.nftables import get_generation, read_generation
 from weave.nft import runner as nft
 from weave.nft.conntrack import delete_stale
 from weave.nft.header_rewrites import can_rewrite_headers

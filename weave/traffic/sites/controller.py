@@ -14,14 +14,14 @@ from math import inf
 import trio
 
 from weave.api import codes
-from weave.api.absence import assumes_absence, defer_fix
-from weave.api.check import finding_to_json
 from weave.api.control import ContainerAttachment
+from weave.api.diagnosis.absence import assumes_absence, defer_fix
+from weave.api.diagnosis.check import finding_to_json
+from weave.api.diagnosis.findings import THIS_HOST, Finding, Qualifier
+from weave.api.diagnosis.site_proxies import LocalProxy
 from weave.api.errors import Conflict, NotFound
-from weave.api.findings import THIS_HOST, Finding, Qualifier
-from weave.api.services import ServiceReport
-from weave.api.site_proxies import LocalProxy
-from weave.api.sites import PROVIDER_URL, BackendState, ProxyReport, ProxyType, SitesReport
+from weave.api.traffic.services import ServiceReport
+from weave.api.traffic.sites import PROVIDER_URL, BackendState, ProxyReport, ProxyType, SitesReport
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.names import NameRegistrar
@@ -29,25 +29,25 @@ from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.controllers.runtime_table import RuntimeDirectory
-from weave.dns.own_domains import qualify_own_name
+from weave.dns.records.own_domains import qualify_own_name
 from weave.errors import LocalError
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, is_address, parse_address
+from weave.model.dns.resolv_conf import MAX_NAME_SERVERS
 from weave.model.names import PeerName
-from weave.model.resolv_conf import MAX_NAME_SERVERS
 from weave.net.datapath import Datapath
 from weave.system.reconciler import Reconciler
-from weave.traffic.sites.caddy_monitor import CaddyMonitor
-from weave.traffic.sites.caddyfiles import CaddyfileWriter, caddyfile_path
-from weave.traffic.sites.documents import add_revision_site, revision_of
 from weave.traffic.sites.gossip import Arguments, SettingKind
 from weave.traffic.sites.names import LanDnsServer, find_public_addresses, resolve_sites
-from weave.traffic.sites.probe_targets import describe_proxy
-from weave.traffic.sites.provider import ProviderServer
+from weave.traffic.sites.proxies.caddy_monitor import CaddyMonitor
+from weave.traffic.sites.proxies.caddyfiles import CaddyfileWriter, caddyfile_path
+from weave.traffic.sites.proxies.documents import add_revision_site, revision_of
+from weave.traffic.sites.proxies.provider import ProviderServer
 from weave.traffic.sites.publisher import ContainerPublisher
 from weave.traffic.sites.replica import SiteReplica
 from weave.traffic.sites.state import SiteSettings
-from weave.traffic.sites.stopped import find_unserved_names, stopped_site_warnings, unserved_name_notes
+from weave.traffic.sites.status.probe_targets import describe_proxy
+from weave.traffic.sites.status.stopped import find_unserved_names, stopped_site_warnings, unserved_name_notes
 from weave.traffic.sites.view import Members, SiteView, parse_members
 
 DEBOUNCE_S = 0.05

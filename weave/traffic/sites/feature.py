@@ -6,9 +6,9 @@ from functools import partial
 
 import trio
 
-from weave.api.check import finding_to_json
-from weave.api.findings import Finding
-from weave.api.sites import NO_SITES, ProxyType, SitesReport
+from weave.api.diagnosis.check import finding_to_json
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.sites import NO_SITES, ProxyType, SitesReport
 from weave.controllers.component import CheckInputs, Component, Stage
 from weave.controllers.lazy import OnDemandFeature
 from weave.controllers.router_core import RouterCore
@@ -19,8 +19,8 @@ from weave.traffic.sites.controller import SiteController
 from weave.traffic.sites.former_backends import FormerBackendController
 from weave.traffic.sites.publisher import ContainerPublisher
 from weave.traffic.sites.replica import SiteReplica
+from weave.traffic.sites.status.unused_labels import LabelFinding, unused_label_findings
 from weave.traffic.sites.traefik.labels import load_schema
-from weave.traffic.sites.unused_labels import LabelFinding, unused_label_findings
 from weave.traffic.vip.feature import VipFeature
 
 RUNTIME_TIMEOUT_S = 2.0

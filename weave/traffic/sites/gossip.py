@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from weave.api.sites import BackendState, ProxyType, normalise_host_name
+from weave.api.traffic.sites import BackendState, ProxyType, normalise_host_name
 from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.mesh import channels
 from weave.model.addresses import IPInterface, parse_address, parse_network
@@ -43,7 +43,7 @@ class SettingKind(StrEnum):
     CLAIM = "claim"
     """The name is a host name, some of its paths or an object of Traefik, and the argument the project that owns it."""
     RESERVE = "reserve"
-    """The name is a host name and a workload; see `weave.traffic.sites.reservations`."""
+    """The name is a host name and a workload; see `weave.traffic.sites.routing.reservations`."""
 
 
 SettingKey = tuple[str, str]

@@ -3,12 +3,18 @@
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from weave.api.services import ONE_OFF_LABEL
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL, BackendState, has_ignored_traefik_labels, is_traefik_enabled
-from weave.api.workloads import identify_workload
+from weave.api.monitoring.workloads import identify_workload
+from weave.api.traffic.services import ONE_OFF_LABEL
+from weave.api.traffic.sites import (
+    ENABLE_LABEL,
+    SITE_LABEL,
+    BackendState,
+    has_ignored_traefik_labels,
+    is_traefik_enabled,
+)
 from weave.model.addresses import IPAddress, IPInterface
-from weave.model.labels import compose_service_of, is_label_value
-from weave.model.runtime_containers import ContainerDetails, Health, Unready
+from weave.model.containers.labels import compose_service_of, is_label_value
+from weave.model.containers.runtime_containers import ContainerDetails, Health, Unready
 from weave.net.model import Endpoint
 from weave.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.traffic.sites.state import SiteSettings

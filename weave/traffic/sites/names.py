@@ -12,18 +12,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.services import ServiceReport
-from weave.api.sites import LAN_DNS_PORT, normalise_host_name
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.services import ServiceReport
+from weave.api.traffic.sites import LAN_DNS_PORT, normalise_host_name
 from weave.dns.labels import labels_of
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.server import DnsConfig, DnsServer
 from weave.model.addresses import IPAddress, IPNetwork, ip_address
 from weave.model.names import PeerName
-from weave.traffic.sites.ownership import host_name_of
-from weave.traffic.sites.report import SiteList
+from weave.traffic.sites.routing.ownership import host_name_of
+from weave.traffic.sites.routing.table import SiteTable
 from weave.traffic.sites.state import Member, SiteSettings
-from weave.traffic.sites.table import SiteTable
+from weave.traffic.sites.status.report import SiteList
 
 PublicAddresses = Mapping[IPAddress, frozenset[IPAddress]]
 

@@ -14,8 +14,8 @@ from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.networks.registry import DOCKER_PREFIX, PODMAN_PREFIX
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, IPInterface
+from weave.model.containers.runtime_containers import ContainerDetails, RuntimeContainer
 from weave.model.names import PeerName
-from weave.model.runtime_containers import ContainerDetails, RuntimeContainer
 from weave.net.model import Endpoint
 from weave.system.reconciler import Reconciler
 from weave.traffic.sites.local_containers import select_site_containers

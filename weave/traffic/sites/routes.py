@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation, OperationTable
 from weave.api.server.replies import DONE, ApiReply
-from weave.api.sites import ProxyType, SitesReport
+from weave.api.traffic.sites import ProxyType, SitesReport
 from weave.traffic.sites.controller import SiteController
 from weave.traffic.sites.gossip import SettingKind
 

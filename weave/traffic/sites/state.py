@@ -3,12 +3,12 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from weave.api.sites import NETWORK_LABEL, BackendState, ProxyType
+from weave.api.traffic.sites import NETWORK_LABEL, BackendState, ProxyType
 from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 from weave.traffic.sites.gossip import MAX_LABEL_BYTES, MAX_LABELS, Arguments, SettingKey, SettingKind, SiteContainer
-from weave.traffic.sites.reservations import Reservation
+from weave.traffic.sites.routing.reservations import Reservation
 from weave.traffic.sites.traefik.labels import LabelError
 from weave.traffic.sites.traefik.objects import ProxyObject, derive_objects
 

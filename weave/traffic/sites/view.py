@@ -3,18 +3,18 @@
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 
-from weave.api.sites import ProxyType
+from weave.api.traffic.sites import ProxyType
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.presence.view import Presence
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
-from weave.traffic.sites.documents import render_caddyfile, render_traefik
 from weave.traffic.sites.gossip import SiteContainer
-from weave.traffic.sites.provider import Document
-from weave.traffic.sites.report import SiteList, list_sites
+from weave.traffic.sites.proxies.documents import render_caddyfile, render_traefik
+from weave.traffic.sites.proxies.provider import Document
+from weave.traffic.sites.routing.table import build_table
 from weave.traffic.sites.state import Member, Memberships, ServingHosts, SiteSettings
-from weave.traffic.sites.table import build_table
+from weave.traffic.sites.status.report import SiteList, list_sites
 
 Members = Mapping[tuple[PeerName, str], Member]
 

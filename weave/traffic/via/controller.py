@@ -11,17 +11,17 @@ from functools import partial
 
 import trio
 
-from weave.api.sites import SITE_LABEL
+from weave.api.traffic.sites import SITE_LABEL
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.networks.lan_guard import LanGuard
-from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.controllers.containers.ips.addresses import AddressManager
+from weave.controllers.networks.firewall.lan_guard import LanGuard
+from weave.controllers.networks.firewall.vip_gateways import GatewayUser, VipGatewayController
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook
-from weave.model.runtime_containers import ContainerDetails, Health
+from weave.model.containers.runtime_containers import ContainerDetails, Health
 from weave.net.host import sysctl
 from weave.system.reconciler import Reconciler
 from weave.traffic.services.status import ServiceStatusReader

@@ -5,10 +5,10 @@ from functools import partial
 
 import trio
 
-from weave.api.via import FORWARDER_PREFIX
+from weave.api.traffic.via import FORWARDER_PREFIX
 from weave.controllers.component import Component, Stage
 from weave.controllers.lazy import OnDemandFeature
-from weave.controllers.networks.vip_gateways import GatewayUser
+from weave.controllers.networks.firewall.vip_gateways import GatewayUser
 from weave.controllers.router_core import RouterCore
 from weave.nft.hooks import VIA
 from weave.nft.presence import may_have_any_table

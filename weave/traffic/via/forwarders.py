@@ -10,7 +10,7 @@ import trio
 
 from weave.api.address_request import DynamicIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec
-from weave.api.via import FORWARDER_PREFIX
+from weave.api.traffic.via import FORWARDER_PREFIX
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, IPNetwork

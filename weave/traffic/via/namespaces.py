@@ -16,7 +16,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.net.host.namespace import OWN, new_namespace
 from weave.system.commands import PROGRAM_DEADLINE_S
-from weave.system.procfs import list_pids, read_process_file
+from weave.system.linux.procfs import list_pids, read_process_file
 
 DESCRIPTOR = 3
 SCRIPT = f"command -v sleep > /dev/null && exec {DESCRIPTOR}<&0 && {{ sleep 2147483647 > /dev/null 2>&1 & echo $!; }}"

@@ -5,7 +5,7 @@
     DNAT to the      the target, SNAT to the    only these ports of
     forwarder        forwarder's common IP      this target
 
-`weave.controllers.networks.lan_guard` owns the table of the host.
+`weave.controllers.networks.firewall.lan_guard` owns the table of the host.
 """
 
 from collections.abc import Collection, Iterator

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.services import ServiceSpec
+from weave.api.diagnosis.findings import Finding
 from weave.api.text.formatting import abbreviate_list
-from weave.api.via import (
+from weave.api.traffic.services import ServiceSpec
+from weave.api.traffic.via import (
     FORWARDER_LABEL,
     FORWARDER_PREFIX,
     MAX_TARGETS,
@@ -21,7 +21,7 @@ from weave.api.via import (
     target_ip_version,
 )
 from weave.model.addresses import IPAddress, IPNetwork
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
 from weave.model.names import PeerName
 from weave.traffic.services.gossip import MAX_ADDRESSES, Placement, Service
 

@@ -3,8 +3,8 @@
 from typing import Protocol
 
 from weave.model.addresses import IPAddress
-from weave.traffic.vip.election import VipRequest
-from weave.traffic.vip.reasons import IneligibilityReason
+from weave.traffic.vip.core.election import VipRequest
+from weave.traffic.vip.core.reasons import IneligibilityReason
 
 
 class Announcer(Protocol):

@@ -19,12 +19,12 @@ from math import ceil
 import trio
 
 from weave.api.errors import Conflict
+from weave.api.monitoring.samples import Metric, Sample, SampleKind
 from weave.api.presence import HostState
-from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.vip import VipReport, invalid_vip_error, unowned_vip_findings
+from weave.api.traffic.vip import VipReport, invalid_vip_error, unowned_vip_findings
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
-from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.ips.exposure import HostExposure
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
@@ -37,22 +37,22 @@ from weave.model.names import PeerName
 from weave.net.host.sysctl import is_forwarding
 from weave.system.concurrency import poll_until
 from weave.system.reconciler import Reconciler
-from weave.traffic.vip import election, events
 from weave.traffic.vip.announcer import Announcer
-from weave.traffic.vip.claims import VipClaimTable
+from weave.traffic.vip.connections.handover import ConnectionHandover
+from weave.traffic.vip.core import election, events
+from weave.traffic.vip.core.claims import VipClaimTable
+from weave.traffic.vip.core.election import AnnouncerKind, VipClaim, VipRequest, owner_of, rank_candidates
+from weave.traffic.vip.core.eligibility import HostEligibilityState, LanSnapshot, Nic, forwarding_ineligibility_reason
+from weave.traffic.vip.core.lifecycle import Phase
+from weave.traffic.vip.core.reasons import DRAINED, EXCLUDED, NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.traffic.vip.driver import LifecycleDriver
-from weave.traffic.vip.election import AnnouncerKind, VipClaim, VipRequest, owner_of, rank_candidates
-from weave.traffic.vip.eligibility import HostEligibilityState, LanSnapshot, Nic, forwarding_ineligibility_reason
-from weave.traffic.vip.gateways import GatewayMonitor
 from weave.traffic.vip.gossip import CHANNEL, MAX_MACS, HostGossipEntry
-from weave.traffic.vip.handover import ConnectionHandover
 from weave.traffic.vip.layer2 import Layer2Announcer
-from weave.traffic.vip.lifecycle import Phase
 from weave.traffic.vip.limits import RENEWAL_S
-from weave.traffic.vip.nic_health import NicHealthMonitor
-from weave.traffic.vip.reasons import DRAINED, EXCLUDED, NO_INTERFACE, IneligibilityCode, IneligibilityReason
+from weave.traffic.vip.probes.gateways import GatewayMonitor
+from weave.traffic.vip.probes.nic_health import NicHealthMonitor
+from weave.traffic.vip.probes.witnesses import WitnessChannel
 from weave.traffic.vip.report import explain_ownerless_vip, vip_report
-from weave.traffic.vip.witnesses import WitnessChannel
 
 log = logging.getLogger("weave.vip")
 

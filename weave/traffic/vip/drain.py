@@ -15,14 +15,14 @@ import trio
 
 from store import Store
 from store.changes import Delete, Put
-from weave.api.services import ServiceReport
-from weave.api.vip import DrainReport, OpenConnectionCount, unowned_vip_warnings
+from weave.api.traffic.services import ServiceReport
+from weave.api.traffic.vip import DrainReport, OpenConnectionCount, unowned_vip_warnings
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.model.addresses import IPAddress
+from weave.traffic.vip.connections.handover import IncompleteHandover
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.handover import IncompleteHandover
 
 log = logging.getLogger("weave.vip")
 

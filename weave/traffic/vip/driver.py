@@ -16,17 +16,17 @@ from weave.logs import fields
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.system.reconciler import Reconciler
-from weave.traffic.vip import events
 from weave.traffic.vip.announcer import Announcer
-from weave.traffic.vip.claims import VipClaimTable
-from weave.traffic.vip.election import AnnouncerKind
-from weave.traffic.vip.eligibility import Nic
-from weave.traffic.vip.events import Effect, Event, Observed
-from weave.traffic.vip.handover import ConnectionHandover
+from weave.traffic.vip.connections.handover import ConnectionHandover
+from weave.traffic.vip.core import events
+from weave.traffic.vip.core.claims import VipClaimTable
+from weave.traffic.vip.core.election import AnnouncerKind
+from weave.traffic.vip.core.eligibility import Nic
+from weave.traffic.vip.core.events import Effect, Event, Observed
+from weave.traffic.vip.core.lifecycle import Phase, VipLifecycle
 from weave.traffic.vip.layer2 import Layer2Announcer
-from weave.traffic.vip.lifecycle import Phase, VipLifecycle
 from weave.traffic.vip.limits import PROBE_TIMEOUT_S, RENEWAL_S, WITNESS_TIMEOUT_S
-from weave.traffic.vip.witnesses import WitnessChannel
+from weave.traffic.vip.probes.witnesses import WitnessChannel
 
 log = logging.getLogger("weave.vip")
 

@@ -9,10 +9,10 @@ from weave.controllers.router_core import RouterCore
 from weave.model.addresses import IPAddress, is_address, parse_address
 from weave.model.names import PeerName
 from weave.traffic.vip import routes
+from weave.traffic.vip.connections.snat_hosts import SnatHostMonitor
 from weave.traffic.vip.controller import VipController
 from weave.traffic.vip.drain import HostDrainController
-from weave.traffic.vip.reverse_path import RpFilterRuleController
-from weave.traffic.vip.snat_hosts import SnatHostMonitor
+from weave.traffic.vip.kernel.reverse_path import RpFilterRuleController
 
 
 class VipFeature:

@@ -14,14 +14,14 @@ value  a `HostGossipEntry`
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPolicy, parse_owner_policy
+from weave.api.traffic.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPolicy, parse_owner_policy
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
 from weave.mesh import channels
 from weave.model.addresses import IPAddress, mac_bytes
 from weave.schema import BOOL, PACKED_IP, Key, Record, binary, list_of, set_of, text
-from weave.traffic.vip.election import AnnouncerKind, VipClaim
-from weave.traffic.vip.reasons import TEMPLATES, IneligibilityCode, IneligibilityReason
+from weave.traffic.vip.core.election import AnnouncerKind, VipClaim
+from weave.traffic.vip.core.reasons import TEMPLATES, IneligibilityCode, IneligibilityReason
 from weave.wire import Plain, WireError, expect_bool, expect_int, expect_map, expect_str, pack, unpack
 
 CHANNEL = channels.VIPS

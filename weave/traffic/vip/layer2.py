@@ -22,13 +22,13 @@ from weave.net.host.sysctl import answers_arp_for_other_interfaces
 from weave.net.limits import LOCAL_ROUTE_POLL_S
 from weave.netlink.connection import Netlink
 from weave.netlink.replies import KernelRoute
-from weave.traffic.vip import lan
-from weave.traffic.vip.election import VipRequest
-from weave.traffic.vip.eligibility import LanSnapshot, Nic
-from weave.traffic.vip.lan import LEASE_ADDRESS
+from weave.traffic.vip.core.election import VipRequest
+from weave.traffic.vip.core.eligibility import LanSnapshot, Nic
+from weave.traffic.vip.core.reasons import IneligibilityCode, IneligibilityReason
+from weave.traffic.vip.kernel import lan
+from weave.traffic.vip.kernel.lan import LEASE_ADDRESS
+from weave.traffic.vip.kernel.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
 from weave.traffic.vip.limits import LEASE_S, PROBE_TIMEOUT_S
-from weave.traffic.vip.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
-from weave.traffic.vip.reasons import IneligibilityCode, IneligibilityReason
 
 log = logging.getLogger("weave.vip")
 

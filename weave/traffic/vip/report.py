@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator, Mapping
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.vip import ANY_OWNER, VipCandidateReport, VipOwnerPolicy, VipReport, format_ineligibility_reasons
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.vip import ANY_OWNER, VipCandidateReport, VipOwnerPolicy, VipReport, format_ineligibility_reasons
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
-from weave.traffic.vip.election import VipClaim, highest_term_claimant, owner_of, select_successor
-from weave.traffic.vip.reasons import NO_CLAIM, IneligibilityReason
+from weave.traffic.vip.core.election import VipClaim, highest_term_claimant, owner_of, select_successor
+from weave.traffic.vip.core.reasons import NO_CLAIM, IneligibilityReason
 
 
 def vip_report(

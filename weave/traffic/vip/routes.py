@@ -2,7 +2,7 @@
 
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, OperationTable
 from weave.api.server.replies import ApiReply
-from weave.api.vip import VipOwnerPolicy, parse_owner_policy
+from weave.api.traffic.vip import VipOwnerPolicy, parse_owner_policy
 from weave.traffic.vip.drain import HostDrainController
 
 OWNER_FIELDS = (

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
-from weave.model.labels import POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import POD_NAME, POD_NAMESPACE
 
 COMPOSE = {"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}
 

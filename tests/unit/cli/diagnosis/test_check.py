@@ -16,8 +16,8 @@ from tests.scripts import read_script
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.sites import NO_SITES
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.sites import NO_SITES
 from weave.cli.diagnosis import check, liveness, site_check
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations

@@ -5,7 +5,7 @@ from dataclasses import replace
 from tests.unit.diagnosis.builders import check_report
 from tests.unit.diagnosis.paths import DROP, OPEN, SHUT, path
 from weave.api import codes
-from weave.api.findings import Breakdown
+from weave.api.diagnosis.findings import Breakdown
 from weave.cli.diagnosis.check_page import render_page
 from weave.cli.tables import Terminal
 from weave.diagnosis.judge.check_result import build_check_result

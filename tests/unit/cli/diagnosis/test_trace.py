@@ -11,8 +11,8 @@ from tests.unit.api.fake import FakeControl, a_trace
 from tests.unit.cli.conftest import Run
 from tests.unit.cli.controller import PODS, controller, npc_state
 from tests.unit.codes.assertions import assert_traced
-from weave.api.severity import BROKEN, OK, WARNING
-from weave.api.trace import render_trace
+from weave.api.diagnosis.severity import BROKEN, OK, WARNING
+from weave.api.diagnosis.trace import render_trace
 
 SHUT = {
     "apiVersion": "networking.k8s.io/v1",

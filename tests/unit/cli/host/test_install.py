@@ -19,7 +19,7 @@ from weave.install import files, joining
 from weave.install.layout import PackageLayout
 from weave.install.membership import find_membership
 from weave.mesh.gossip.rows import identity_row
-from weave.mesh.invitations import JoinSettings
+from weave.mesh.keys.invitations import JoinSettings
 from weave.model.names import PeerName
 
 TOKEN = "abcdefgh" * 4

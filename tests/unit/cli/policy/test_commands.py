@@ -22,7 +22,7 @@ from weave.cli.policy.commands import _resolve_connection_arguments
 from weave.cli.policy.manifests import load_snapshot_from_files
 from weave.errors import LocalError
 from weave.npc.explain.connection import connection_verdict_text
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import NamespacedName, RemoteClusterEndpoint
 
 WORLD = """

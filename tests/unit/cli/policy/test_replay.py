@@ -10,7 +10,7 @@ from tests.unit.api.fake import SERVICE, FakeControl, FakeFlows
 from tests.unit.api.harness import router_in_thread
 from tests.unit.cli.conftest import SHUT, Run, json_keys
 from tests.unit.npc.flows import end, flow
-from weave.api.flows import FlowQuery, FlowsReport, add_dns_names
+from weave.api.monitoring.flows import FlowQuery, FlowsReport, add_dns_names
 from weave.api.report import EndpointReport
 
 WORLD = """

@@ -9,7 +9,7 @@ from tests.unit.api.fake import FLOWS, FakeControl
 from tests.unit.cli.conftest import Run
 from tests.unit.npc.flows import end, flow
 from tests.unit.page.networks import healthy
-from weave.api.flows import add_dns_names
+from weave.api.monitoring.flows import add_dns_names
 from weave.cli.tables import Terminal
 
 

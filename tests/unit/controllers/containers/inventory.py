@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.model.runtime_containers import RuntimeContainer
+from weave.model.containers.runtime_containers import RuntimeContainer
 
 
 def inventory_of(*containers: RuntimeContainer) -> RuntimeInventory:

@@ -9,8 +9,8 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from weave.api.control import ContainerAttachment
-from weave.api.findings import ContainerRef
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.findings import ContainerRef
+from weave.api.diagnosis.severity import BROKEN
 from weave.controllers.containers.deleted_interfaces import DeletedInterfaceTracker
 
 APP = ContainerAttachment(

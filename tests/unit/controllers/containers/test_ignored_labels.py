@@ -7,17 +7,17 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import SlowStore, fake_host, spec
-from weave.api.findings import Finding
-from weave.api.ignored_labels import CONTAINER_LABELS, POD_ANNOTATIONS
-from weave.api.severity import WARNING
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.ignored_labels import CONTAINER_LABELS, POD_ANNOTATIONS
+from weave.api.diagnosis.severity import WARNING
 from weave.controllers.containers.runtime_labels import build_ignored_label_component, labels_for_policy_selectors
 from weave.controllers.networks.compose import REPLICAS_LABEL
 from weave.diagnosis.findings.policy_coverage import ineffective_label_findings
 from weave.kube.names.pod_names import ANNOTATION
 from weave.kube.networks.plans import add_pod_and_namespace_labels
 from weave.kube.networks.weave_interface import ADDRESSES, BANDWIDTH, SUBNET
-from weave.model.labels import Labels
-from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer
+from weave.model.containers.labels import Labels
+from weave.model.containers.runtime_containers import ContainerNetworking, RuntimeContainer
 from weave.runtimes.docker.extra_networks import LABEL as NETWORKS_LABEL
 from weave.runtimes.secondary.pods import PodNetworkSelectionStore
 

@@ -9,10 +9,10 @@ from store.changes import Put
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeKernel, SlowStore, fake_router, spec
 from weave.api.control import DetachSpec
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.severity import BROKEN
 from weave.controllers.containers import names, records
 from weave.controllers.containers.records import attachment_copies
-from weave.model.labels import LABELS_UNKNOWN
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.router.state_migration import migrate_state
 from weave.wire import pack, unpack
 

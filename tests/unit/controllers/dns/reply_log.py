@@ -6,7 +6,7 @@ import dns.message
 import dns.rrset
 
 from weave.netlink.codec import Message, attribute, encode_message
-from weave.netlink.packet_log import PAYLOAD, ULOG_PACKET
+from weave.netlink.netfilter.packet_log import PAYLOAD, ULOG_PACKET
 
 
 def dns_reply(name: str, *records: str) -> bytes:

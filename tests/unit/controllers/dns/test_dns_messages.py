@@ -16,7 +16,7 @@ from weave.controllers.dns.dns_messages import (
     encode_message,
 )
 from weave.dns.answer import ContainerView
-from weave.dns.replica import LOCAL, RowKind
+from weave.dns.records.replica import LOCAL, RowKind
 
 VIEW = ContainerView(frozenset({"", "shop"}), frozenset({"db"}), "shop", frozenset({ip_address("fd00::1")}))
 MESSAGES = [

@@ -2,8 +2,8 @@
 
 from weave.controllers.dns.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_udp_payload
 from weave.netlink.codec import KernelReply, Message, encode_message
-from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table_name
-from weave.netlink.packet_queue import NF_ACCEPT, QueuedPacket, read_queued_packets, set_verdict
+from weave.netlink.netfilter.nftables import NFT_MSG_NEWRULE, changed_table_name
+from weave.netlink.netfilter.packet_queue import NF_ACCEPT, QueuedPacket, read_queued_packets, set_verdict
 from weave.system.checksum import checksum
 
 # Captured in a container: `nslookup web` asks 127.0.0.11.

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from tests.unit.controllers.links.wan_topology import topology
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
-from weave.controllers.containers.endpoints import encode_endpoint
+from weave.controllers.containers.gossip.endpoints import encode_endpoint
 from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S
 from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, LinkManager
 from weave.controllers.links.link_modes import STARTING_S
@@ -22,7 +22,7 @@ from weave.controllers.links.sleeve_sessions import SLEEVE_UNUSED_S
 from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 from weave.mesh.views import PeerView
 from weave.model.addresses import ip_address, mac_bytes, parse_ip_interface
 from weave.model.names import PeerName

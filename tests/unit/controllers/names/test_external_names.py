@@ -19,8 +19,8 @@ from weave.controllers.lww import VersionedValue
 from weave.controllers.names.external_names import CHANNEL, CODEC, ExternalNameController
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.defaults import EXTERN_OWNER_ID
-from weave.dns.entry import NameEntry, encode_name_entry
-from weave.dns.record_store import RecordStore
+from weave.dns.records.entry import NameEntry, encode_name_entry
+from weave.dns.records.record_store import RecordStore
 from weave.mesh.core import TABLES
 from weave.mesh.effects import ChannelChanged
 from weave.mesh.gossip.entries import ChannelChange

@@ -8,9 +8,9 @@ from tests.unit.dns.support import ME
 from weave.api.errors import FeatureDisabled
 from weave.controllers.names.service_names import TABLE, KubernetesDnsController
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
-from weave.dns.record_store import RecordStore
+from weave.dns.records.finding import LookupOutcome
+from weave.dns.records.record_store import RecordStore
 from weave.errors import LocalError
 
 WEB = {"namespace": "shop", "name": "web", "addresses": ["10.96.0.9"]}

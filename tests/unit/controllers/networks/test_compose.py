@@ -5,9 +5,9 @@ from ipaddress import ip_interface
 import pytest
 
 from tests.unit.codes.assertions import assert_replayed
-from weave.api.services import ONE_OFF_LABEL
-from weave.api.severity import WARNING
-from weave.api.workloads import identify_workload
+from weave.api.diagnosis.severity import WARNING
+from weave.api.monitoring.workloads import identify_workload
+from weave.api.traffic.services import ONE_OFF_LABEL
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.compose import (
     REPLICAS_LABEL,
@@ -15,10 +15,17 @@ from weave.controllers.networks.compose import (
     duplicate_volume_findings,
     find_unrelated_services,
 )
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, LABELS_UNKNOWN, MAX_LABELS, Labels
+from weave.model.containers.labels import (
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    HAS_VOLUME,
+    LABELS_UNKNOWN,
+    MAX_LABELS,
+    Labels,
+)
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
-from weave.runtimes.docker.container import parse_container
+from weave.runtimes.docker.containers.container import parse_container
 
 DB = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"}
 VOLUME = {"Type": "volume", "Destination": "/data", "RW": True}

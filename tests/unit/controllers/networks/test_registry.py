@@ -11,7 +11,7 @@ from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.host import ME, FakeMesh, fake_host
 from tests.unit.controllers.networks.host import build_networks
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import NETWORKS, NetworkEntry, NetworkRegistry
 from weave.controllers.networks.spec import NetworkOptions

@@ -5,7 +5,7 @@ from ipaddress import ip_interface, ip_network
 
 import pytest
 
-from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
+from weave.controllers.networks.firewall.isolation_ruleset import HostIsolationConfig, isolation_tables
 from weave.model.addresses import IPNetwork
 from weave.model.networks import MAX_CONNECTED_SUBNETS, NetworkMap, find_siblings
 from weave.net.firewall.ruleset import parse_sibling_subnets, vxlan_filter_table

@@ -11,7 +11,7 @@ import lzma
 from collections.abc import Mapping
 from pathlib import Path
 
-from weave.api.check import LABELS
+from weave.api.diagnosis.check import LABELS
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.recording import parse_observations
 

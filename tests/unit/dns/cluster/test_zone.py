@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from tests.unit.dns.cluster.zone_examples import DOCUMENTS, KUBERNETES, answer
 from weave.dns.cluster.services import parse_service
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
+from weave.dns.records.finding import LookupOutcome
 from weave.wire import WireError
 
 HTTP = ["http", "tcp", 80]

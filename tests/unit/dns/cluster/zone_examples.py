@@ -4,8 +4,8 @@ import dns.rdata
 import dns.rdatatype
 
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
+from weave.dns.records.finding import LookupOutcome
 
 KUBERNETES = {
     "namespace": "default",

@@ -11,24 +11,24 @@ from store import MemoryStore
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.presence.fakes import FakeProber
 from tests.unit.mesh.loopback import address_of, make_service
-from weave.controllers.containers.endpoint_table import EndpointTable
-from weave.controllers.containers.endpoints import encode_endpoint
+from weave.controllers.containers.gossip.endpoint_table import EndpointTable
+from weave.controllers.containers.gossip.endpoints import encode_endpoint
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.features.clusters.controller import ClusterController, ClusterDependencies
 from weave.features.clusters.exchange import GossipImportSinks
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.mesh.core import MeshCore
-from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
-from weave.mesh.invitations import JoinSettings
+from weave.mesh.keys.identity import KeyVerifier
+from weave.mesh.keys.invitations import JoinSettings
 from weave.mesh.peers import MeshConfig
 from weave.model.addresses import IPNetwork
-from weave.model.labels import UNKNOWN_LABELS
+from weave.model.containers.labels import UNKNOWN_LABELS
 from weave.net.model import Endpoint, ForeignRoute
 
 WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"

@@ -11,12 +11,12 @@ from tests.unit.api.fake import report
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.clusters.cluster_hosts import EAST, WEST, Host, started
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
+from weave.api.diagnosis.severity import BROKEN, severity_of
 from weave.api.errors import Conflict, NotFound
-from weave.api.severity import BROKEN, severity_of
 from weave.config.settings import parse_settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.presence import limits as presence_limits
-from weave.diagnosis.name_check import status_with_resolved_name
+from weave.diagnosis.paths.name_check import status_with_resolved_name
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.errors import LocalError
@@ -24,7 +24,7 @@ from weave.features.clusters import controller
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
 from weave.features.clusters.known_hosts import HOSTS as HOSTS_TABLE
 from weave.install.joining import _request_settings
-from weave.mesh.invitations import JoinSettings, make_token
+from weave.mesh.keys.invitations import JoinSettings, make_token
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.model.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION
 from weave.net.model import ForeignRoute

@@ -7,8 +7,8 @@ import pytest
 
 from tests.unit.api.fake import report
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.severity import severity_of
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import severity_of
 from weave.controllers.lww import VersionedValue
 from weave.diagnosis.judge.causes import merge_findings
 from weave.features.clusters.findings import ClusterHealth, explain_isolated_client_subnet

@@ -9,8 +9,8 @@ import trio
 from store import MemoryStore
 from tests.unit.dns.support import ME, OTHER
 from weave.controllers.disk import BackgroundStoreWriter
-from weave.dns.entry import NameEntry
-from weave.dns.record_store import RecordStore
+from weave.dns.records.entry import NameEntry
+from weave.dns.records.record_store import RecordStore
 from weave.features.clusters.local_names import REMEMBER_S, RESYNC_S, TABLE, LocalDnsNameHistory
 
 REMOTE = [ip_address("10.40.0.1")]

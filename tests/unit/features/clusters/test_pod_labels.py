@@ -8,12 +8,20 @@ import pytest
 from store import MemoryStore
 from tests.unit.features.clusters.cluster_hosts import EAST, WEST, Host, started
 from tests.unit.mesh.loopback import until
-from weave.controllers.containers.endpoints import decode_endpoint, encode_endpoint
+from weave.controllers.containers.gossip.endpoints import decode_endpoint, encode_endpoint
 from weave.errors import DiskFull
 from weave.features.clusters import pod_labels
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
 from weave.mesh.limits import MAX_VALUE_BYTES
-from weave.model.labels import MAX_LABELS, POD_NAME, POD_NAMESPACE, POD_UID, UNKNOWN_LABELS, PodLabels, read_pod_labels
+from weave.model.containers.labels import (
+    MAX_LABELS,
+    POD_NAME,
+    POD_NAMESPACE,
+    POD_UID,
+    UNKNOWN_LABELS,
+    PodLabels,
+    read_pod_labels,
+)
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 from weave.runtimes.secondary.pods import TABLE, PodNetworkSelectionStore

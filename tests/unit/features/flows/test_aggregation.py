@@ -5,12 +5,12 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.unit.features.flows.counters import DB, HOST, OUTSIDE, WEB, endpoint, key, publish, seen
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 from weave.model.addresses import IPAddress
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, POD_NAME, POD_NAMESPACE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, POD_NAME, POD_NAMESPACE
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 
 NAMES = {WEB: ["web.weave.local."]}

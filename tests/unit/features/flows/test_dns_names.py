@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.features.flows.counters import DB, OUTSIDE, WEB, endpoint, key, publish
-from weave.api.flows import MAX_SINCE_S, FlowQuery, FlowReport
+from weave.api.monitoring.flows import MAX_SINCE_S, FlowQuery, FlowReport
 from weave.dns.limits import MAX_RESOLVED_IPS
 from weave.dns.resolved_names import ResolvedIp
 from weave.features.flows.aggregation import FlowStore

@@ -7,7 +7,7 @@ from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.foreign_addresses import ForeignAddressTable
 from weave.model.addresses import ip_address, ip_network
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 
 GATEWAY, FIRST, SECOND, PLAIN = "172.18.0.1", "172.18.0.2", "172.18.0.3", "172.18.0.9"
 WEAVE_ADDRESSES = {"web": [ip_address(WEB)], "db": [ip_address("fd00::2"), ip_address(DB)]}

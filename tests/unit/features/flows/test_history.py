@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from weave.api.flows import MAX_SINCE_S, FlowEndpointReport
+from weave.api.monitoring.flows import MAX_SINCE_S, FlowEndpointReport
 from weave.features.flows import history_file as files
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver

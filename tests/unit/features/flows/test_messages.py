@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 from tests.unit.api.fake import FLOWS
-from weave.api.flows import FlowQuery, FlowReport, HttpRequestCountReport
+from weave.api.monitoring.flows import FlowQuery, FlowReport, HttpRequestCountReport
 from weave.features.flows.messages import (
     MAX_BYTES,
     QUERY,

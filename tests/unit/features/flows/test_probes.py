@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 import trio
 
-from weave.api.findings import ContainerRef
-from weave.api.flows import merge_flows
+from weave.api.diagnosis.findings import ContainerRef
+from weave.api.monitoring.flows import merge_flows
 from weave.api.text.flows import render_flows
 from weave.features.flows.probe_store import StoredProbeLog
 from weave.features.flows.probes import (

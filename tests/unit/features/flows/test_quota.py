@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.npc.flows import end, flow
-from weave.api.flows import FlowReport, merge_flows
+from weave.api.monitoring.flows import FlowReport, merge_flows
 from weave.features.flows.messages import decode_flows, encode_flows
 from weave.model.quota import MIN_QUOTA, order_by_quota
 

@@ -17,8 +17,8 @@ from weave.features.flows.ruleset import (
 )
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.netlink.codec import attribute, nested
-from weave.netlink.nftables import GENERIC, NFTA_DATA_VALUE, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_LIST_ELEMENTS
-from weave.netlink.set_elements import (
+from weave.netlink.netfilter.nftables import GENERIC, NFTA_DATA_VALUE, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_LIST_ELEMENTS
+from weave.netlink.netfilter.set_elements import (
     NFTA_COUNTER_BYTES,
     NFTA_COUNTER_PACKETS,
     NFTA_EXPR_DATA,

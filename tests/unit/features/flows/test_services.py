@@ -3,8 +3,8 @@
 import pytest
 
 from tests.unit.api.fake import FLOWS
-from weave.api.flows import FlowQuery, FlowReport
-from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport
+from weave.api.monitoring.flows import FlowQuery, FlowReport
+from weave.api.traffic.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport
 from weave.features.flows.aggregation import resolve_services
 
 SHOP: ServiceReport = {

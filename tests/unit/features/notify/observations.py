@@ -5,13 +5,13 @@ from dataclasses import replace
 from typing import Any
 
 from weave.api import codes
-from weave.api.findings import ContainerRef, Finding
-from weave.api.subjects import build_directory
+from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.diagnosis.subjects import build_directory
 from weave.controllers.presence.view import Presence
 from weave.diagnosis.judge.verdict import build_evaluation
 from weave.diagnosis.observations import DependencyObservations, IngressProbe, NetworkObservations
 from weave.features.notify.survey import Observations
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 from weave.model.names import PeerName
 
 

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from tests.sim.notify import Site
 from tests.unit.codes.assertions import assert_replayed
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 
 
 async def test_a_lone_sender_retries_with_backoff_and_has_a_finding(

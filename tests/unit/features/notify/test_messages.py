@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from weave.api.notify import ReceiverFormat
+from weave.api.monitoring.notify import ReceiverFormat
 from weave.features.notify.messages import describe_all_clear, encode_body
 from weave.features.notify.survey import Outcome
 from weave.features.notify.url import parse_url

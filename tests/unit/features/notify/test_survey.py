@@ -8,7 +8,7 @@ import pytest
 from tests.unit.api.fake import SERVICE
 from tests.unit.features.notify.observations import container, crash, endpoint, observe
 from weave.api import codes
-from weave.api.findings import NETWORK, Finding, Qualifier, Scope, Subject
+from weave.api.diagnosis.findings import NETWORK, Finding, Qualifier, Scope, Subject
 from weave.controllers.presence.view import Presence
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations, IngressProbe
 from weave.features.notify.gossip import Absence, Incident

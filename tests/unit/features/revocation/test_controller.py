@@ -14,9 +14,9 @@ import trio
 from store.memory import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, until
+from weave.api.diagnosis.severity import WARNING
 from weave.api.errors import Conflict, NotFound
 from weave.api.revocation import render_revocation
-from weave.api.severity import WARNING
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.disk import WriteErrorTrackingStore
 from weave.errors import LocalError
@@ -32,9 +32,9 @@ from weave.features.revocation.controller import (
 from weave.features.revocation.gate import RevocationAdmissionPolicy
 from weave.install.joining import _request_settings
 from weave.mesh.handshake.reasons import RefusalReason
-from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterService
-from weave.mesh.invitations import JOINING_PEER, JoinSettings
+from weave.mesh.keys.identity import Identity
+from weave.mesh.keys.invitations import JOINING_PEER, JoinSettings
 from weave.model.names import PeerName
 
 OLD = "old"

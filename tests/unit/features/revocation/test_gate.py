@@ -10,8 +10,8 @@ from weave.features.revocation.record import RevocationRecord
 from weave.features.revocation.state import Keyring
 from weave.mesh.handshake.exchange import HandshakeRefused, HandshakeResult, Hello
 from weave.mesh.handshake.reasons import RefusalReason
-from weave.mesh.identity import Identity
-from weave.mesh.invitations import JOINING_PEER
+from weave.mesh.keys.identity import Identity
+from weave.mesh.keys.invitations import JOINING_PEER
 from weave.mesh.messages import Disconnect, GossipDelta, Unicast
 
 OLD, NEW, CONCURRENT, MERGED = map(secret, "oncm")

@@ -4,7 +4,7 @@ from ipaddress import ip_network
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.kube.loadbalancers.endpoint_slices import a_slice, endpoint
 from tests.unit.kube.loadbalancers.services import service
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.cni.reading import decode_cni_config
 from weave.kube.informer import Informer
 from weave.kube.limits import ROUTER_MESSAGE_BYTES

@@ -11,7 +11,7 @@ from weave.cni.selections import NETWORKS
 from weave.kube import limits
 from weave.kube.networks.controller import CRD, STATUS
 from weave.kube.resource import CUSTOM_RESOURCE_DEFINITIONS, NETWORK_DEFINITIONS
-from weave.model.labels import MAX_LABELS
+from weave.model.containers.labels import MAX_LABELS
 
 KINDS, DEFINITIONS = CUSTOM_RESOURCE_DEFINITIONS.path(), NETWORK_DEFINITIONS.path()
 LAN = {

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, HandshakeResult, Hello, RefusalReason
 from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 from weave.noise.cipher_state import CipherState
 from weave.noise.protocol import AES_GCM
 from weave.wire import Plain

@@ -5,7 +5,7 @@ import pytest
 from tests.unit.mesh.handshake.pairs import ALICE, BOB, End, connect, feed, reasons
 from weave.errors import LocalError
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, HandshakeResult, RefusalReason
-from weave.mesh.identity import Identity
+from weave.mesh.keys.identity import Identity
 
 PLAIN = End(ALICE), End(BOB)
 

@@ -26,7 +26,7 @@ from weave.net.crypt.keys import wireguard_key_pair
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.vxlan_probe.probe import decapsulate_tunnel_probe
 from weave.net.wireguard.plan import DesiredWireGuardPeer
-from weave.netlink.xfrm import SecurityAssociation
+from weave.netlink.tunnels.xfrm import SecurityAssociation
 from weave.noise.keys import KeyPair
 
 A, B = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")

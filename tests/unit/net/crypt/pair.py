@@ -21,7 +21,7 @@ from weave.net.crypt.key_effects import (
 )
 from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import UnderlayAddressPair
-from weave.netlink.xfrm import SecurityAssociation
+from weave.netlink.tunnels.xfrm import SecurityAssociation
 from weave.noise.keys import KeyPair
 
 LOW, HIGH = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")

@@ -10,8 +10,8 @@ from weave.net.crypt.limits import HANDSHAKE_STALE_S
 from weave.net.ipsec import plan as ipsec
 from weave.net.ipsec.plan import desired_policies, orphaned_associations, plan_policies
 from weave.net.wireguard.plan import DesiredWireGuardDevice, DesiredWireGuardPeer, plan_device
-from weave.netlink.wireguard import WireGuardDevice, WireGuardPeer
-from weave.netlink.xfrm import REQID, InstalledAssociation, InstalledPolicy, PolicySelector
+from weave.netlink.tunnels.wireguard import WireGuardDevice, WireGuardPeer
+from weave.netlink.tunnels.xfrm import REQID, InstalledAssociation, InstalledPolicy, PolicySelector
 
 NOW_S = 1_000_000.0
 PRIVATE, KEY, OTHER = b"a" * 32, b"k" * 32, b"o" * 32

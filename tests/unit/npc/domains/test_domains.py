@@ -8,7 +8,7 @@ from dnslib import AAAA, CNAME, RR, A, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.model.dns_reply import DnsResolution, parse_dns_reply
+from weave.model.dns.dns_reply import DnsResolution, parse_dns_reply
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
 from weave.npc.domains.packets import parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler

@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.model.dns_reply import DnsResolution
+from weave.model.dns.dns_reply import DnsResolution
 from weave.npc.domains import addresses as addresses_module
 from weave.npc.domains.addresses import GRACE_S, RECHECK_S, LearnedAddressCache
 from weave.npc.domains.journal import SPARE_LINES, LearnedAddressJournal

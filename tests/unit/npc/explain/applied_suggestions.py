@@ -1,10 +1,10 @@
 """Apply suggested policies to a cluster."""
 
-from weave.npc.explain.suggestion import PolicySuggestions
-from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.explain.suggestions.suggestion import PolicySuggestions
+from weave.npc.explain.suggestions.suggestion_yaml import suggestion_json, suggestion_yaml
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.source.files import read_objects
 
 

@@ -2,8 +2,8 @@
 
 from ipaddress import ip_address
 
-from weave.npc.policy.manifests import parse_manifest
 from weave.npc.policy.model import Namespace, Pod
+from weave.npc.policy.parsing.manifests import parse_manifest
 
 A = Pod("x", "a", {"app": "a"}, (ip_address("10.0.0.1"), ip_address("fd00::1")))
 B = Pod("default", "b", {"app": "b"}, (ip_address("10.0.0.2"),))

@@ -10,8 +10,8 @@ from weave.npc.explain.allowed_requests import (
     http_access_changes_text,
     list_allowed_http_requests,
 )
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import ClusterSnapshot, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 
 
 def cluster(*patterns: dict[str, str], **more: Any) -> ClusterSnapshot:

@@ -5,10 +5,10 @@ import json
 import pytest
 
 from tests.unit.npc.containers import compose, host
-from weave.model.labels import COMPOSE_SERVICE, NAMESPACE, POD_NAME, POD_NAMESPACE
-from weave.model.policy_labels import EGRESS_LABEL
+from weave.model.containers.labels import COMPOSE_SERVICE, NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.model.containers.policy_labels import EGRESS_LABEL
 from weave.npc.explain.bypasses import find_bypassed_denials, find_namespace_escapes
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import Protocol
 
 

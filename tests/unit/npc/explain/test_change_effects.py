@@ -12,10 +12,10 @@ from weave.errors import LocalError
 from weave.model.addresses import ip_address
 from weave.npc.explain.change_effects import newly_allowed_traffic
 from weave.npc.explain.connection import connection_verdict_text
-from weave.npc.explain.suggestion import suggest_policies
-from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
+from weave.npc.explain.suggestions.suggestion import suggest_policies
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Pod, Protocol
+from weave.npc.policy.parsing.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 
 PODS = {
     name: Pod("default", name, {"app": name}, (ip_address(f"10.32.0.{number}"),))

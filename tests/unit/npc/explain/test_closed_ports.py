@@ -7,10 +7,10 @@ import pytest
 from tests.unit.npc.explain.test_foreign_flows import CLUSTER, WEB
 from weave.npc.explain.closed_ports import ClosedPortsReport, find_closed_ports
 from weave.npc.explain.label_matches import list_policies_matching_labels
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PolicyIndex, pod_to_endpoint
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.policy.evaluation.matching import PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 
 KINDS = {
     "NetworkPolicy": ("networking.k8s.io/v1", "podSelector", {"from": [{"ipBlock": {"cidr": "192.168.0.0/16"}}]}),

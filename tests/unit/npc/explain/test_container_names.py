@@ -6,10 +6,10 @@ from tests.lab.policy import policy
 from weave.model.addresses import ip_address
 from weave.npc.explain.connection import explain_verdicts_json
 from weave.npc.explain.endpoints import resolve_connection_query
-from weave.npc.explain.suggestion import select_pods
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.explain.suggestions.suggestion import select_pods
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import Pod
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 
 DB = Pod("shop", "db", {"app": "db"}, (ip_address("10.32.0.1"),), is_also_in_default=True, container_id="d" * 64)
 CLUSTER = build_snapshot([DB, parse_manifest(policy("db", "db", ingress=[]))])

@@ -13,10 +13,10 @@ from weave.npc.explain.connection import (
     explain_verdicts_text,
 )
 from weave.npc.explain.endpoints import parse_port, resolve_connection_query
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import Pod, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 
 SIX = Pod("x", "six", {}, (ip_address("fd00::6"),))
 

@@ -9,11 +9,11 @@ from tests.unit.npc.flows import end, end_at, flow, owners_of
 from weave.model.addresses import ip_address
 from weave.npc.explain.recorded import resolve_flows
 from weave.npc.explain.replay import replay_flows
-from weave.npc.explain.suggestion import suggest_policies
-from weave.npc.policy.manifests import NAME_LABEL, build_snapshot, parse_manifest
-from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.explain.suggestions.suggestion import suggest_policies
+from weave.npc.policy.evaluation.matching import PolicyIndex
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, Namespace, NamespacedName, Pod
+from weave.npc.policy.parsing.manifests import NAME_LABEL, build_snapshot, parse_manifest
 
 WEB = Pod("default", "web", {"app": "web"}, (ip_address("10.32.0.1"),))
 JOB = Pod("default", "job", {"app": "job"}, (ip_address("10.32.0.2"),))

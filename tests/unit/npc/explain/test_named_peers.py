@@ -3,11 +3,11 @@
 import pytest
 
 from weave.model.addresses import ip_address
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 from weave.npc.explain.named_peers import find_denied_named_clients
-from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
-from weave.npc.policy.matching import PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.matching import PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, NamespacedName, Pod, Protocol
+from weave.npc.policy.parsing.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 
 
 def pod(service: str, number: int, label: str = "", text: str | None = None) -> Pod:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.flows import end, end_at, flow, flows_between, owners_of
 from tests.unit.npc.random_clusters import NAMESPACES, clusters
-from weave.api.flows import FlowReport
+from weave.api.monitoring.flows import FlowReport
 from weave.errors import LocalError
 from weave.npc.explain.replay import (
     ReplayedFlow,
@@ -21,10 +21,10 @@ from weave.npc.explain.replay import (
     replay_json,
     replay_text,
 )
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, NamespacedName, NetworkPolicy, Pod, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.selectors import EVERYTHING
 
 NAMES = ("a", "b", "c", "db", "web-6d5f7c9b8-x2x4z")

@@ -13,11 +13,11 @@ from tests.unit.npc.flows import flows_between, owners_of
 from tests.unit.npc.policy.test_examples import CLAIM, FOLDER
 from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.replay import replay_flows
-from weave.npc.explain.suggestion import suggest_policies
-from weave.npc.explain.suggestion_yaml import suggestion_yaml
-from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
-from weave.npc.policy.matrix import replace_policies
+from weave.npc.explain.suggestions.suggestion import suggest_policies
+from weave.npc.explain.suggestions.suggestion_yaml import suggestion_yaml
+from weave.npc.policy.evaluation.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, Pod
+from weave.npc.policy.parsing.manifests import add_undeclared_namespaces, build_snapshot
 from weave.npc.source.files import read_objects
 
 Talk = tuple[str, str, str, int]

@@ -4,8 +4,8 @@ import pytest
 
 from tests.unit.npc.explain.explained_policies import SPACES, A, B, policy, tier
 from weave.npc.explain.unmatched import find_unmatched_selectors
-from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.model import Node
+from weave.npc.policy.parsing.manifests import build_snapshot
 
 ANY = {"podSelector": {}}
 NODE = Node("n", {"role": "a"}, ())

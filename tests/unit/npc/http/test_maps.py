@@ -12,10 +12,10 @@ import pytest
 from tests.unit.npc.http.http_matching import ends, matches
 from tests.unit.npc.policy.cilium_manifests import CLIENT, PODS, SPACES, manifest, ports
 from weave.npc.http.maps import HaproxyMaps, Rows, compile_haproxy_maps, rows_by_map_name
-from weave.npc.policy.evaluator import evaluate_direction
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate_direction
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Node, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules

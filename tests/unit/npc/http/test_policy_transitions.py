@@ -28,10 +28,10 @@ from weave.npc.http.orphans import find_denied_connections
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.placement import PodSource
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet

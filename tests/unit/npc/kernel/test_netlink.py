@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.netlink.codec import MalformedNetlink, Message, attribute, encode_message
-from weave.netlink.packet_log import PAYLOAD, PREFIX, ULOG_PACKET
+from weave.netlink.netfilter.packet_log import PAYLOAD, PREFIX, ULOG_PACKET
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.npc.kernel.netlink import encode_element_key, encode_transaction
 from weave.npc.kernel.reports import DeniedPacket, parse_denied_packets

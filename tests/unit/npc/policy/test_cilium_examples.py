@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from tests.unit.npc.policy.cilium_manifests import CLIENT, PODS, SERVER, SPACES, manifest, ports
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 
 READ = HttpRequest("GET", "/public")

@@ -6,13 +6,13 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.unit.npc.containers import Host, compose, host
-from weave.api.destinations import ServiceFrontend
-from weave.api.services import ServicePort
-from weave.model.policy_labels import EGRESS_LABEL
+from weave.api.diagnosis.destinations import ServiceFrontend
+from weave.api.traffic.services import ServicePort
+from weave.model.containers.policy_labels import EGRESS_LABEL
 from weave.npc.explain.endpoints import parse_port, resolve_connection_query
 from weave.npc.policy.domain_backends import find_domain_frontends
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.requests import HttpRequest
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import resolver_set_name

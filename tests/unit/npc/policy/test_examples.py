@@ -8,9 +8,9 @@ import pytest
 
 from tests.conformance.policy.runner import passes
 from weave.npc.explain.endpoints import parse_port, resolve_connection_query
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import build_snapshot
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PolicyIndex
+from weave.npc.policy.parsing.manifests import build_snapshot
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket

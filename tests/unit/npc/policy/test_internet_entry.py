@@ -9,16 +9,16 @@ import pytest
 from tests.unit.npc.containers import RESOLVER, Host, compose, endpoint, host, network_policy
 from tests.unit.npc.idle_controller import endpoints_response
 from weave.cli.policy import commands
-from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL
+from weave.model.containers.policy_labels import ALLOW_LABEL, EGRESS_LABEL
 from weave.npc.endpoints import HostNetwork, MeshHost, parse_host_network
 from weave.npc.explain.connection import connection_verdict_text, explain_verdicts_text
 from weave.npc.explain.endpoints import resolve_connection_query
 from weave.npc.explain.reachability import reachability_table, reachability_table_text
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.label_policies import list_label_policies
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Protocol
+from weave.npc.policy.parsing.label_policies import list_label_policies
 
 PUBLIC, VPS = "11.0.0.1", "11.0.2.1"
 LOCAL_NETWORKS = tuple(map(ip_network, ("10.32.0.0/12", "11.32.0.0/12", "2a00:2::/64")))

@@ -8,19 +8,23 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.conformance.policy.runner import passes
-from tests.unit.npc.policy.test_cilium_peers import ALL, manifest
+from tests.unit.npc.policy.parsing.test_cilium_peers import ALL, manifest
 from tests.unit.npc.random_clusters import labels as pod_labels
 from tests.unit.npc.random_clusters import namespace_labels, selectors
 from weave.errors import RemoteError
 from weave.model.addresses import ip_address, ip_network
-from weave.model.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
+from weave.model.containers.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
 from weave.npc.explain.unmatched import unmatchable_peer_warnings
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import EndpointGroupKind, PortEquivalenceClass, collect_references, group_endpoints
-from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, matches_peer
-from weave.npc.policy.matrix import ReachabilityMatrix
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.groups import (
+    EndpointGroupKind,
+    PortEquivalenceClass,
+    collect_references,
+    group_endpoints,
+)
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex, matches_peer
+from weave.npc.policy.evaluation.matrix import ReachabilityMatrix
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
@@ -34,6 +38,7 @@ from weave.npc.policy.model import (
     RemoteClusterEndpoint,
     Selector,
 )
+from weave.npc.policy.parsing.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket
 

@@ -6,8 +6,6 @@ import pytest
 from hypothesis import given, settings
 
 from tests.unit.npc.worlds import worlds
-from weave.npc.policy.fields import MAX_PARTS, ManifestError
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
@@ -24,6 +22,8 @@ from weave.npc.policy.model import (
     Tier,
     TierAction,
 )
+from weave.npc.policy.parsing.fields import MAX_PARTS, ManifestError
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.selectors import parse_selector
 
 EVERY = Selector()

@@ -11,13 +11,13 @@ from tests.unit.npc.containers import RESOLVER, compose, host, network_policy, p
 from tests.unit.npc.http import test_maps as http
 from tests.unit.npc.random_clusters import PORTS, mixed_origin_clusters
 from weave.cli.policy.manifests import preview_change_from_snapshot
-from weave.model.labels import LABELS_UNKNOWN
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.explain.reachability import contains_port, diff_reachability, reachability_diff_text, reachability_table
 from weave.npc.http.maps import compile_haproxy_maps
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import EndpointGroupKind
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.groups import EndpointGroupKind
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin, Protocol
 from weave.npc.policy.origins import OriginMerger, add_network_policies, select_origins
 from weave.npc.ruleset.compiler import LocalPods

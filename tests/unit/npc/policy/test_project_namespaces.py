@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 
 from tests.unit.npc.containers import compose, endpoint, host, network_policy, parse
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, NAMESPACE
 from weave.npc.explain.endpoints import find_endpoint_or_service
-from weave.npc.explain.identity import WorkloadIndex
 from weave.npc.explain.reachability import reachability_table, reachability_table_text
+from weave.npc.explain.suggestions.identity import WorkloadIndex
 from weave.npc.explain.unmatched import find_unmatched_selectors, list_policies_without_subjects
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.evaluation.matching import PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, NamespacedName
 from weave.npc.policy.selectors import format_selector
 

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 import pytest
 
 from weave.npc.http.config import PLAIN
-from weave.npc.policy.fields import ManifestError
 from weave.npc.policy.model import RequestPattern
+from weave.npc.policy.parsing.fields import ManifestError
 from weave.npc.policy.requests import (
     NOT_HTTP,
     PLACEHOLDER,

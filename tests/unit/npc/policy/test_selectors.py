@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from tests.conformance.policy.naive import _selects as naively_selects
 from tests.unit.npc.worlds import labels, selectors
-from weave.npc.policy.fields import ManifestError
+from weave.npc.policy.parsing.fields import ManifestError
 from weave.npc.policy.selectors import EVERYTHING, format_selector, parse_selector, selector_matches
 
 

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.random_clusters import clusters
 from tests.unit.npc.ruleset.packets import packets
-from weave.model.labels import LABELS_UNKNOWN
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.evaluator import evaluate
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.joined import joined_cluster_addresses
-from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import (
     ClusterSnapshot,
     MultiClusterPeer,

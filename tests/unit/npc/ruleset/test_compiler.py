@@ -11,10 +11,10 @@ from tests.conformance.policy.runner import passes
 from tests.unit.npc.random_clusters import OUTSIDE, clusters, joined_clusters, mixed_origin_clusters
 from tests.unit.npc.ruleset.packets import packets
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import ForeignInterface
+from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.nft.hooks import DNS_DENIED_SETS
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import (
     ClusterSnapshot,
     Direction,

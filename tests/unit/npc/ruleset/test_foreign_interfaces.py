@@ -9,9 +9,9 @@ import pytest
 
 from tests.unit.npc.idle_controller import endpoints_response
 from tests.unit.npc.router_endpoints import elsewhere, endpoint
-from weave.dns import upstream
+from weave.dns.forwarder import upstream
 from weave.errors import RemoteError
-from weave.model.foreign_interfaces import (
+from weave.model.containers.foreign_interfaces import (
     ForeignInterface,
     drop_duplicate_addresses,
     foreign_interface_to_json,
@@ -20,11 +20,11 @@ from weave.model.foreign_interfaces import (
 from weave.npc.endpoints import HOST, HostNetwork, parse_host_network
 from weave.npc.kernel.port_release import select_unrelated_ports
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.evaluator import evaluate
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.fail_closed import FailClosedRewriter
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import Direction, Protocol
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.ruleset.foreign_ports import select_newly_restricted
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet

@@ -27,7 +27,7 @@ from weave.npc.ruleset.model import (
     PortSetMatch,
 )
 from weave.npc.ruleset.nft_text import render_rule, render_rules, render_ruleset, strip_log_rules
-from weave.system.sockets import is_socket_listening
+from weave.system.linux.sockets import is_socket_listening
 
 MATCHES: list[tuple[Match, int, str]] = [
     (AddressInSetMatch(ConnectionSide.SOURCE, "s"), 4, "ct original ip saddr @s accept"),

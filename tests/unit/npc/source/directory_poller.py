@@ -4,10 +4,10 @@ import json
 from pathlib import Path
 
 from tests.lab.policy import from_app, policy
-from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
+from weave.npc.policy.evaluation.evaluator import evaluate
+from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import Pod, Protocol
+from weave.npc.policy.parsing.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 from weave.npc.source.directory import POLL_INTERVAL_S, DirectorySource
 from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import PolicyStore

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from weave.npc.policy.fields import ManifestError
 from weave.npc.policy.model import Tier, TierAction
+from weave.npc.policy.parsing.fields import ManifestError
 from weave.npc.source.files import IGNORED, merge_file_contents, read_objects
 
 POD = "{apiVersion: v1, kind: Pod, metadata: {name: %s}}"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.lab.policy import policy
-from weave.api.severity import is_broken
+from weave.api.diagnosis.severity import is_broken
 from weave.diagnosis.trace.policy import npc_status_findings
 from weave.npc.source.accepted_files import AcceptedFilesRecord
 from weave.npc.source.directory import DirectorySource

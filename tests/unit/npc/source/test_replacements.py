@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from tests.lab.policy import from_app, policy
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import ClusterSnapshot, Namespace, NamespacedName, Pod
 from weave.npc.policy.origins import OriginMerger
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.source.replacements import decide_replacements
 from weave.npc.source.store import PolicyStore, parse_changed_object, read_object_key
 

@@ -10,9 +10,9 @@ import pytest
 
 from tests.unit.npc.source.updates import pod, policy, upsert
 from weave.kube import reflector, resource
-from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import NamespacedName
+from weave.npc.policy.parsing.fields import ManifestError
+from weave.npc.policy.parsing.manifests import build_snapshot, parse_manifest
 from weave.npc.source.directory import DirectorySource
 from weave.npc.source.kubernetes import KINDS, WatchHealthTracker
 from weave.npc.source.store import (

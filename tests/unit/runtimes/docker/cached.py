@@ -7,9 +7,9 @@ from typing import Any
 
 import trio
 
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.daemon import DockerDaemon
-from weave.runtimes.docker.events import ContainerEvent
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.events import ContainerEvent
+from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.runtimes.docker.failures import DockerFailures
 
 SETTLE_S = 1.0

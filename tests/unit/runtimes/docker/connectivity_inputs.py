@@ -2,11 +2,11 @@
 
 from ipaddress import ip_address
 
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
+from weave.runtimes.docker.client.daemon import parse_network_info
 from weave.runtimes.docker.connectivity.listing import ListedContainer
 from weave.runtimes.docker.connectivity.options import BridgeOptions
 from weave.runtimes.docker.connectivity.state import NetworkSettings
-from weave.runtimes.docker.daemon import parse_network_info
 
 MAC = "02:00:00:00:00:01"
 DUAL_STACK = NetworkSettings(BridgeOptions(), has_ipv6=True, allows_ipv6_dnat=True)

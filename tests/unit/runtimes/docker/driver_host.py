@@ -13,19 +13,19 @@ from weave.controllers.networks.controller import NetworkController
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook
 from weave.model.addresses import IPNetwork
-from weave.runtimes.docker.cache import ContainerCache
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import JoiningContainer, RequestTimeout
 from weave.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.runtimes.docker.connectivity.ipv6 import Ipv6Controller
 from weave.runtimes.docker.connectivity.records import ConnectivityRecords
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.dns.names import DockerDnsController
 from weave.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.runtimes.docker.driver.ipam import DockerIpamDriver
 from weave.runtimes.docker.driver.network import DockerDriver
 from weave.runtimes.docker.driver.policy_labels import PolicyLabelRecord
 from weave.runtimes.docker.driver.protocol import build_plugin_app
-from weave.runtimes.docker.engine import JoiningContainer, RequestTimeout
 from weave.runtimes.docker.hairpin import HairpinRule
-from weave.runtimes.docker.names import DockerDnsController
 from weave.system.concurrency import poll_until
 
 ENDPOINT = "e" * 64

@@ -1,9 +1,9 @@
 """One container with labels, and its attachments."""
 
 from weave.api.control import ContainerAttachment
-from weave.api.services import LABEL
+from weave.api.traffic.services import LABEL
 from weave.model.addresses import parse_ip_interface
-from weave.runtimes.docker.container import DockerContainer, parse_container
+from weave.runtimes.docker.containers.container import DockerContainer, parse_container
 
 CONTAINER = "c0ffee" * 10
 

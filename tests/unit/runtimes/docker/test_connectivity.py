@@ -14,13 +14,14 @@ from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.docker.cached import cache_of
 from tests.unit.runtimes.docker.connectivity_inputs import DUAL_STACK, MAC, container, network, port
 from tests.unit.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, connectivity_of, join, made
-from weave.api.severity import BROKEN, WARNING
-from weave.controllers.networks.restrictions import Restrictions
+from weave.api.diagnosis.severity import BROKEN, WARNING
+from weave.controllers.networks.firewall.restrictions import Restrictions
 from weave.errors import EnvironmentFailure
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
-from weave.model.runtime_containers import ContainerNetworking, RuntimeContainer
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.model.containers.runtime_containers import ContainerNetworking, RuntimeContainer
 from weave.netlink.sock_diag import Listener
 from weave.nft.foreign.ruleset import FirewallRuleset, parse_iptables_save
+from weave.runtimes.docker.client.daemon import DockerDaemon, parse_network_info
 from weave.runtimes.docker.connectivity.findings import container_findings, docker_proxy_findings, network_findings
 from weave.runtimes.docker.connectivity.input_rules import is_restricted
 from weave.runtimes.docker.connectivity.listing import parse_port_map, read_listing
@@ -42,7 +43,6 @@ from weave.runtimes.docker.connectivity.state import (
     find_ipv4_only_ports,
     list_ipv6_ports,
 )
-from weave.runtimes.docker.daemon import DockerDaemon, parse_network_info
 from weave.runtimes.docker.driver.network import DRIVER_OPTIONS
 
 LOOPBACK = NetworkSettings(BridgeOptions(host_binding=ip_address("127.0.0.1")))

@@ -8,8 +8,8 @@ import pytest
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.runtimes.docker.connectivity_inputs import container, port
 from tests.unit.runtimes.docker.test_primary_ip import GATEWAY, attachment
-from weave.api.findings import Finding
-from weave.api.severity import WARNING
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import WARNING
 from weave.netlink.replies import KernelRoute
 from weave.nft.foreign.ruleset import parse_iptables_save
 from weave.runtimes.docker.connectivity.container_firewall import find_ipv6_bypass

@@ -11,14 +11,14 @@ from tests.unit.controllers.host import fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.docker.connectivity_inputs import network
 from tests.unit.runtimes.docker.driver_host import FakeEngine, connectivity_of
-from weave.api.findings import Finding
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import BROKEN, WARNING
+from weave.runtimes.docker.client.daemon import DockerDaemon, parse_network_info
+from weave.runtimes.docker.client.engine import JoiningContainer
 from weave.runtimes.docker.connectivity import controller
 from weave.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
 from weave.runtimes.docker.connectivity.findings import ENABLE_IPV6, daemon_default_findings
 from weave.runtimes.docker.connectivity.options import HOST_BINDING, ICC, BridgeOptions
-from weave.runtimes.docker.daemon import DockerDaemon, parse_network_info
-from weave.runtimes.docker.engine import JoiningContainer
 
 CONFIG = json.dumps({"default-network-opts": {"bridge": {ICC: "false"}, "overlay": {"mtu": "1"}}})
 CONFIG_FILE = "7/root/etc/docker/daemon.json"

@@ -17,11 +17,11 @@ from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.docker.cached import failures_of
 from tests.unit.runtimes.docker.driver_host import FakeEngine
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.controllers.networks.subnets import choose_subnet
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.network_store import DATABASE
 from weave.runtimes.docker.driver.creation import NetworkProvisioner
-from weave.runtimes.docker.network_store import DATABASE
 
 RECORDED = json.loads(Path(__file__).with_name("docker_29.json").read_text(encoding="utf-8"))
 RECORDS = "".join(RECORDED["database records"].values()).encode("latin-1")

@@ -12,8 +12,8 @@ from store import MemoryStore
 from tests.unit.runtimes.docker.cached import cache_of
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields
-from weave.controllers.containers.leases import read_netns_inode
-from weave.runtimes.docker.container import DockerContainer, Inspection, parse_container
+from weave.controllers.containers.ips.leases import read_netns_inode
+from weave.runtimes.docker.containers.container import DockerContainer, Inspection, parse_container
 from weave.runtimes.docker.extra_networks import LABEL, TABLE, DockerSecondaryNetworks
 from weave.runtimes.secondary.records import ContainerCniContext, SecondaryInterfaceRecord
 

@@ -15,14 +15,14 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.runtimes.docker.cached import failures_of
 from tests.unit.runtimes.docker.late_start_engine import Engine
-from weave.api.findings import Qualifier, Severity
-from weave.api.severity import BROKEN, NOTE, OK, WARNING
-from weave.runtimes.docker.container import Inspection, parse_container
-from weave.runtimes.docker.daemon import DockerDaemon
-from weave.runtimes.docker.desired_state import DesiredState
+from weave.api.diagnosis.findings import Qualifier, Severity
+from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import JoiningContainer
+from weave.runtimes.docker.client.events import ContainerEvent, parse_event
+from weave.runtimes.docker.containers.container import Inspection, parse_container
+from weave.runtimes.docker.containers.desired_state import DesiredState
 from weave.runtimes.docker.driver.ipam import DEFERRED
-from weave.runtimes.docker.engine import JoiningContainer
-from weave.runtimes.docker.events import ContainerEvent, parse_event
 from weave.runtimes.docker.failures import RECENT_S
 
 ERROR = "driver failed programming external connectivity:\n port is already allocated"

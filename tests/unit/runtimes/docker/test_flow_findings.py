@@ -7,9 +7,9 @@ import pytest
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.runtimes.docker.test_primary_ip import GATEWAY, attachment
-from weave.api.findings import Finding
-from weave.api.severity import WARNING
-from weave.netlink.conntrack import TCP_CONNTRACK_ESTABLISHED, NatEntry
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import WARNING
+from weave.netlink.netfilter.conntrack import TCP_CONNTRACK_ESTABLISHED, NatEntry
 from weave.runtimes.docker.primary_ip.flow_findings import gateway_bridge_findings, two_identity_findings
 from weave.runtimes.docker.primary_ip.state import plan_nat
 

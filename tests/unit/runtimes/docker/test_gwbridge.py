@@ -8,12 +8,12 @@ import trio
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.runtimes.docker.driver_host import FakeEngine
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.errors import EnvironmentFailure
+from weave.runtimes.docker.client.daemon import DefaultAddressPool, DockerDaemon, parse_network_info
 from weave.runtimes.docker.connectivity import gwbridge
 from weave.runtimes.docker.connectivity.gwbridge_spec import MTU, choose_subnet, gwbridge_findings
 from weave.runtimes.docker.connectivity.options import HOST_BINDING, ICC, MASQUERADE
-from weave.runtimes.docker.daemon import DefaultAddressPool, DockerDaemon, parse_network_info
 
 SMALL_POOL = [{"Base": "172.30.0.0/16", "Size": 28}]
 

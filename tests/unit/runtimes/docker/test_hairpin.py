@@ -5,7 +5,7 @@ from subprocess import CompletedProcess
 import pytest
 
 from tests.unit.codes.assertions import assert_replayed
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.runtimes.docker.hairpin import RULE, HairpinRule, hairpin_rule_position, is_userland_proxy_disabled
 
 DROP, RETURN = "-A DOCKER-USER -s 192.0.2.0/24 -j DROP", "-A DOCKER-USER -j RETURN"

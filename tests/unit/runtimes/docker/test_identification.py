@@ -11,9 +11,9 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.runtimes.docker.driver_host import ENDPOINT, FakeEngine, join, made
 from weave.api.control import AttachSpec
-from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
-from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.model.containers.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
+from weave.model.containers.policy_labels import ALLOW_LABEL, EGRESS_LABEL
+from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.driver.network import DockerDriver
 from weave.system.reconciler import running_reconcilers
 

@@ -10,10 +10,10 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import fake_host
 from tests.unit.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, made
 from weave.errors import EnvironmentFailure
-from weave.model.labels import LABELS_UNKNOWN, Labels
-from weave.model.policy_labels import read_policy_labels
+from weave.model.containers.labels import LABELS_UNKNOWN, Labels
+from weave.model.containers.policy_labels import read_policy_labels
+from weave.runtimes.docker.client.engine import JoiningContainer
 from weave.runtimes.docker.driver.policy_labels import inherit_policy_labels
-from weave.runtimes.docker.engine import JoiningContainer
 from weave.system.reconciler import BURST_DEBOUNCE_S
 
 INIT = {

@@ -12,16 +12,16 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, join, made
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.gossip.remote_endpoints import RemoteConflictChecker
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.networks.previous_addresses import Reservation, ReservationKind
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
-from weave.runtimes.docker.container import parse_container
+from weave.runtimes.docker.containers.container import parse_container
+from weave.runtimes.docker.dns.names import PROVISIONAL
 from weave.runtimes.docker.driver import sandboxes
 from weave.runtimes.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.runtimes.docker.driver.network import DRIVER_OPTIONS, DockerDriver
 from weave.runtimes.docker.driver.restart_queue import MAX_TURN_S
-from weave.runtimes.docker.names import PROVISIONAL
 from weave.system.concurrency import gather
 from weave.system.reconciler import running_reconcilers
 from weave.wire import pack

@@ -13,7 +13,7 @@ from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.docker.connectivity_inputs import DUAL_STACK, MAC, port
 from weave.api.control import ContainerAttachment
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook
 from weave.net.host import sysctl

@@ -14,9 +14,9 @@ import trio.testing
 
 from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.runtimes.docker.driver_host import made
+from weave.runtimes.docker.client.engine import DockerApiClient
 from weave.runtimes.docker.driver.network import DockerDriver
 from weave.runtimes.docker.driver.protocol import build_plugin_app
-from weave.runtimes.docker.engine import DockerApiClient
 
 NETWORK, ENDPOINT, CONTAINER = "a" * 64, "e" * 64, "c" * 64
 SUBNET = {"Subnet": "172.18.0.0/16", "Gateway": "172.18.0.1"}

@@ -1,8 +1,8 @@
 """A container that Docker starts at boot is closed until it is identified, if any container has a policy label."""
 
 from store import MemoryStore
-from weave.model.labels import LABELS_UNKNOWN
-from weave.model.policy_labels import ALLOW_LABEL, EGRESS_LABEL
+from weave.model.containers.labels import LABELS_UNKNOWN
+from weave.model.containers.policy_labels import ALLOW_LABEL, EGRESS_LABEL
 from weave.runtimes.docker.driver.policy_labels import PolicyLabelRecord
 
 UNKNOWN = {LABELS_UNKNOWN: "true"}

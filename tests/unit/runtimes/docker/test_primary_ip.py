@@ -8,9 +8,9 @@ import pytest
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.runtimes.docker.connectivity_inputs import container, port
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
-from weave.api.severity import WARNING
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import WARNING
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.netlink.sock_diag import Listener
 from weave.runtimes.docker.primary_ip.findings import find_unpublished_ips, other_network_findings
 from weave.runtimes.docker.primary_ip.state import plan_nat

@@ -17,8 +17,8 @@ from store.memory import MemoryDisk
 from tests.unit.controllers.host import FakeHost, FakeKernel, fake_router
 from tests.unit.runtimes.docker.driver_host import POOL, FakeEngine, call, made
 from weave.controllers.containers.records import attachment_copies
+from weave.runtimes.docker.client.engine import JoiningContainer
 from weave.runtimes.docker.driver.network import DockerDriver
-from weave.runtimes.docker.engine import JoiningContainer
 
 FIRST, SECOND = "a" * 64, "b" * 64
 

@@ -8,7 +8,7 @@ import pytest
 from tests.unit.runtimes.docker.cached import cache_of
 from weave.api.errors import Conflict
 from weave.errors import EnvironmentFailure
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.removal import remove_networks
 
 

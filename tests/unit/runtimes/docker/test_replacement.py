@@ -6,7 +6,7 @@ import pytest
 
 from weave.api.replacements import Phase
 from weave.model.addresses import ip_address
-from weave.runtimes.docker.container import Inspection, parse_container
+from weave.runtimes.docker.containers.container import Inspection, parse_container
 from weave.runtimes.docker.replacement import state
 from weave.runtimes.docker.replacement.state import REPLACEMENT, Connection, Replacement, Traffic
 

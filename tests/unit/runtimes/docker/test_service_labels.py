@@ -8,7 +8,7 @@ import pytest
 from tests.unit.runtimes.docker.cached import cache_of
 from tests.unit.runtimes.docker.labelled_container import CONTAINER, FakeContainers, labelled
 from weave.api.address_request import AddressRequest, DynamicIpRequest
-from weave.api.services import LABEL, ServiceSpec, parse_service_label
+from weave.api.traffic.services import LABEL, ServiceSpec, parse_service_label
 from weave.controllers.containers.runtime_labels import LabelledServices, labels_for_policy_selectors
 from weave.model.addresses import parse_network
 from weave.runtimes.docker.service_labels import ServiceLabelController

@@ -21,7 +21,7 @@ from weave.controllers.networks.previous_addresses import ReservationKind
 from weave.controllers.networks.registry import NetworkEntry
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import parse_address, parse_network
-from weave.runtimes.docker.engine import NoSuchObject
+from weave.runtimes.docker.client.engine import NoSuchObject
 from weave.runtimes.docker.replacement import sockets
 from weave.runtimes.docker.replacement.controller import ReplacementController
 from weave.runtimes.docker.replacement.handover import Handover

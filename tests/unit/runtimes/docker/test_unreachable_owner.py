@@ -13,8 +13,8 @@ from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.docker.driver_host import FakeEngine, call, made
-from weave.api.findings import Finding
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.severity import BROKEN
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry
 from weave.model.names import PeerName

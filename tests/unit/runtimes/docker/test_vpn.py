@@ -5,7 +5,7 @@ from ipaddress import collapse_addresses, ip_address
 import pytest
 
 from weave.errors import EnvironmentFailure
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.foreign.ruleset import parse_iptables_save
 from weave.runtimes.docker.primary_ip.vpn import VpnEndpoint, find_masqueraded_sources, has_stale_snat
 

@@ -15,9 +15,9 @@ from store import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import fake_host
 from tests.unit.runtimes.docker.cached import cache_of
-from weave.api.severity import BROKEN, WARNING
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.model.addresses import parse_ip_interface
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.weave_net import dns
 from weave.runtimes.docker.weave_net.containers import WeaveNetContainers
 from weave.runtimes.docker.weave_net.record import TakeoverRecord, read_record, write_record

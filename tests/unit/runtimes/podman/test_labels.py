@@ -11,9 +11,9 @@ from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.api.address_request import DynamicIpRequest
 from weave.api.control import AttachSpec, DetachSpec
-from weave.api.services import parse_service_label
+from weave.api.traffic.services import parse_service_label
 from weave.errors import EnvironmentFailure
-from weave.model.labels import MAX_LABELS, Labels
+from weave.model.containers.labels import MAX_LABELS, Labels
 from weave.runtimes.podman.database import PodmanContainer, read_containers
 from weave.runtimes.podman.identity import is_podman_cni_container
 from weave.runtimes.podman.labels import NOT_FOUND, UNKNOWN, ContainerFinder, PodmanLabelController, UnusableLabels

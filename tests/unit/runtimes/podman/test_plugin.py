@@ -18,15 +18,15 @@ from tests.unit.controllers.host import RANGE, FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.podman.fake_podman import add_process
 from weave.api.address_request import DynamicIpRequest
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.severity import BROKEN
 from weave.cni.request import RawCniRequest
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NETWORKS, NetworkEntry
 from weave.controllers.networks.subnets import choose_subnet
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.gossip.entries import ChannelChange
+from weave.model.containers.runtime_containers import Health
 from weave.model.names import PeerName
-from weave.model.runtime_containers import Health
 from weave.runtimes.podman.controller import NEW_NETWORK_S, PodmanController
 from weave.runtimes.podman.health import HealthLogReader
 from weave.runtimes.podman.labels import PodmanLabelController

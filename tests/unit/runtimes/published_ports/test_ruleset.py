@@ -7,7 +7,7 @@ import pytest
 
 from weave.cni.netavark import PortMapping
 from weave.model.addresses import IPAddress
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.runtimes.published_ports.ruleset import build_conntrack_filter, find_external_ipv6_port
 
 CLIENT, HOST, OTHER_HOST, OLD, NEW = map(ip_address, ("192.0.2.9", "192.0.2.1", "192.0.2.2", "10.32.0.1", "10.32.0.2"))

@@ -9,8 +9,8 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.runtimes.secondary.plugin_host import Host
+from weave.api.diagnosis.severity import WARNING
 from weave.api.errors import Conflict
-from weave.api.severity import WARNING
 from weave.cni.errors import CniError
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields

@@ -6,7 +6,7 @@ from ipaddress import ip_network
 import pytest
 
 from weave.model.addresses import IPAddress, parse_address
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.traffic.balancing.connections import BackendPoolSnapshot, BackendTracker, build_missing_dnat_predicate
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool, PoolRegistry
 

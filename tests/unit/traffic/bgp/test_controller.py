@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.presence.fakes import ScriptedPresence
-from weave.api.severity import BROKEN, WARNING, is_broken
+from weave.api.diagnosis.severity import BROKEN, WARNING, is_broken
 from weave.config.bgp import BgpPeerConfig
 from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange

@@ -5,10 +5,10 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
-from weave.system.proc_net import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT
-from weave.system.tcp_sockets import TcpSocket
+from weave.system.linux.proc_net import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT
+from weave.system.linux.tcp_sockets import TcpSocket
 from weave.traffic.egress.inbound import filter_accepted_sockets, find_inbound_connections
 from weave.traffic.egress.ruleset import EgressTableContents
 

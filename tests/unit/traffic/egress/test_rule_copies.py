@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from weave.api.egress import EgressRule, parse_egress_rule
+from weave.api.traffic.egress import EgressRule, parse_egress_rule
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.model.addresses import IPAddress, ip_address
 from weave.model.names import PeerName

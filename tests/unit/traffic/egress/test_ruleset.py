@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from weave.model.addresses import IPAddress
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.traffic.egress.ruleset import (
     EgressBridge,
     EgressTableContents,

@@ -7,14 +7,14 @@ from itertools import permutations
 import pytest
 
 from tests.unit.traffic.vip.lan_interfaces import lan
-from weave.api.egress import LABEL, EgressRule, parse_egress_rule
-from weave.api.vip import VipOwnerPolicy
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.api.traffic.egress import LABEL, EgressRule, parse_egress_rule
+from weave.api.traffic.vip import VipOwnerPolicy
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.controllers.report_rows import EndpointRowCache
 from weave.mesh.views import PeerView
 from weave.model.addresses import IPAddress
-from weave.model.labels import LABELS_UNKNOWN
+from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 from weave.netlink.policy_routing import Rule

@@ -22,14 +22,14 @@ from weave.nft.conntrack import StaleEntryFilter
 from weave.nft.hooks import VIP_DNAT
 from weave.nft.table import TableSchema, table_deletion_script
 from weave.system.concurrency import poll_until
-from weave.system.tcp_sockets import parse_tcp_sockets
+from weave.system.linux.tcp_sockets import parse_tcp_sockets
 from weave.traffic.balancing.connections import BackendPoolSnapshot
 from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
 from weave.traffic.external_ips import dnat, orphans
 from weave.traffic.external_ips.dnat import DnatController
 from weave.traffic.external_ips.former_backends import local_ports_of_connections
 from weave.traffic.vip.controller import VipController
-from weave.traffic.vip.election import VipClaim
+from weave.traffic.vip.core.election import VipClaim
 from weave.traffic.vip.gossip import CHANNEL, encode_claim
 
 OWNER, FORMER = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")

@@ -8,12 +8,12 @@ from trio.testing import MockClock
 
 from weave.errors import EnvironmentFailure
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.conntrack import StaleEntryFilter
 from weave.nft.hooks import TRANSIT_ZONE
 from weave.traffic.balancing.pools import BackendAddress, Frontend
 from weave.traffic.external_ips.orphans import OrphanEntryConverter, build_orphan_filter
-from weave.traffic.vip.nat_entries import with_swapped_directions
+from weave.traffic.vip.connections.nat_entries import with_swapped_directions
 
 CLIENT, VIP, OTHER_VIP, BACKEND = map(ip_address, ("198.51.100.250", "198.51.100.201", "198.51.100.202", "10.32.0.2"))
 BACKENDS = {

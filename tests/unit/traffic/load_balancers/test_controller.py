@@ -10,15 +10,15 @@ from trio.testing import MockClock
 
 from store import MemoryStore
 from tests.unit.controllers.presence.fakes import ScriptedPresence
-from weave.api.vip import VipReport
+from weave.api.traffic.vip import VipReport
 from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
 from weave.model.names import PeerName
 from weave.traffic.balancing.pools import Frontend, Pool, PoolRegistry
 from weave.traffic.load_balancers.controller import LoadBalancerServiceTracker
-from weave.traffic.vip.election import VipRequest
-from weave.traffic.vip.reasons import NO_CLAIM
+from weave.traffic.vip.core.election import VipRequest
+from weave.traffic.vip.core.reasons import NO_CLAIM
 
 H1, H2 = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 VIP = ip_address("192.168.1.50")

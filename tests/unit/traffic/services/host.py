@@ -16,13 +16,13 @@ from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.nft.fake_kernel import FakeKernel
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
+from weave.controllers.containers.gossip.remote_endpoints import GossipedAddressTracker
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.containers.remote_endpoints import GossipedAddressTracker
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.hosts.directory import HostDirectory, HostRecord
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange

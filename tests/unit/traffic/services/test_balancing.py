@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
+from weave.api.traffic.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
 from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap

@@ -10,9 +10,9 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.traffic.services.host import PEER, Host
 from weave.api.address_request import StaticIpRequest
+from weave.api.diagnosis.severity import BROKEN
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec, count_backends
-from weave.api.severity import BROKEN
+from weave.api.traffic.services import HealthCheck, ServicePort, ServiceSpec, count_backends
 from weave.controllers.lww import VersionedValue
 from weave.controllers.networks.previous_addresses import ReservationKind
 from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S, RETAIN_S

@@ -4,8 +4,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.dns.record_store import RecordStore
-from weave.model.dns_reply import DnsResolution
+from weave.dns.records.record_store import RecordStore
+from weave.model.dns.dns_reply import DnsResolution
 from weave.model.names import PeerName
 from weave.model.networks import COMMON
 from weave.npc.domains.addresses import LearnedAddressCache

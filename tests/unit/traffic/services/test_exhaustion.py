@@ -8,12 +8,12 @@ from trio.testing import MockClock
 
 from tests.unit.descriptors import free_descriptors
 from weave.api.control import ContainerAttachment
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.api.traffic.services import HealthCheck, ServicePort, ServiceSpec
 from weave.model.addresses import parse_address, parse_ip_interface
-from weave.system.resources import OutOfResources
+from weave.system.daemon.resources import OutOfResources
 from weave.traffic.services.backends import local_backends
 from weave.traffic.services.gossip import BackendState, Service
-from weave.traffic.vip.container_route import routes_through_weave
+from weave.traffic.vip.kernel.container_route import routes_through_weave
 
 WEB = ContainerAttachment(
     "web", "lo", "00:00:00:00:00:00", (parse_ip_interface("127.0.0.1/8"),), 1500, Path("/proc/self/ns/net")

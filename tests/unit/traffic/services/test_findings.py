@@ -6,10 +6,10 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.api.fake import SERVICE
+from weave.api.diagnosis.severity import severity_of
 from weave.api.report import EndpointReport
-from weave.api.services import CHECK_TIMEOUT_S, BackendReport, ServiceReport
-from weave.api.severity import severity_of
-from weave.api.vip import VipReport
+from weave.api.traffic.services import CHECK_TIMEOUT_S, BackendReport, ServiceReport
+from weave.api.traffic.vip import VipReport
 from weave.cli.service import add
 from weave.model.networks import NetworkMap
 from weave.traffic.services.findings import START_S, explain_failure, service_findings, virtual_servers

@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec, parse_service_label
+from weave.api.traffic.services import HealthCheck, ServicePort, ServiceSpec, parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.model.addresses import parse_address, parse_ip_interface
 from weave.model.names import PeerName

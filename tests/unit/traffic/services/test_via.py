@@ -14,10 +14,10 @@ from tests.unit.traffic.services.definitions.test_definitions import VIA
 from tests.unit.traffic.services.host import Host
 from tests.unit.traffic.services.test_exhaustion import SHOP, WEB
 from weave.api.address_request import DynamicIpRequest
+from weave.api.diagnosis.severity import BROKEN
 from weave.api.errors import Conflict
-from weave.api.services import parse_service_label, service_add_command
-from weave.api.severity import BROKEN
-from weave.api.via import FORWARDER_LABEL
+from weave.api.traffic.services import parse_service_label, service_add_command
+from weave.api.traffic.via import FORWARDER_LABEL
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.errors import LocalError
 from weave.model.addresses import ip_network, parse_address, parse_ip_interface, parse_network

@@ -6,13 +6,13 @@ from dataclasses import replace
 from ipaddress import ip_interface, ip_network
 from typing import Any
 
-from weave.api.sites import ProxyType
+from weave.api.traffic.sites import ProxyType
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
-from weave.traffic.sites.documents import render_traefik
 from weave.traffic.sites.gossip import SiteContainer
+from weave.traffic.sites.proxies.documents import render_traefik
+from weave.traffic.sites.routing.table import SiteTable, build_table
 from weave.traffic.sites.state import Member, ServingHosts, SiteSettings
-from weave.traffic.sites.table import SiteTable, build_table
 
 ME = PeerName("02:00:00:00:00:01")
 OTHER = PeerName("02:00:00:00:00:02")

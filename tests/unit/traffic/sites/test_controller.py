@@ -14,18 +14,24 @@ from store import MemoryStore
 from tests.unit.mesh.loopback import make_service
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.severity import is_broken
+from weave.api.diagnosis.severity import is_broken
 from weave.controllers.component import start_component_tasks
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.errors import LocalError
 from weave.hooks import Hook
 from weave.mesh import channels
 from weave.mesh.peers import MeshConfig
+from weave.model.containers.runtime_containers import (
+    ContainerDetails,
+    ContainerNetworking,
+    Health,
+    RuntimeContainer,
+    Unready,
+)
 from weave.model.networks import NetworkMap
-from weave.model.runtime_containers import ContainerDetails, ContainerNetworking, Health, RuntimeContainer, Unready
 from weave.net.model import Endpoint
 from weave.traffic.sites.controller import SiteController
 from weave.traffic.sites.gossip import SettingKind

@@ -13,7 +13,7 @@ import pytest
 
 from tests.unit.traffic.sites.builders import ME, OTHER, config_of, member, table_of
 from tests.unit.traffic.sites.traefik_model import ENTRY_POINTS, Request, expand, matches, route, select_by_priority
-from weave.api.sites import BackendState
+from weave.api.traffic.sites import BackendState
 from weave.traffic.sites.state import Member
 
 RULES = {

@@ -12,7 +12,7 @@ import pytest
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.dns.loopback import UPSTREAMS, Served, running_server, silent
 from tests.unit.dns.support import make_query, rcode, records
-from weave.api.severity import WARNING
+from weave.api.diagnosis.severity import WARNING
 from weave.dns.labels import labels_of
 from weave.traffic.sites.names import list_server_warnings
 

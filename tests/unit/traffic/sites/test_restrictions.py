@@ -6,9 +6,9 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.unit.traffic.sites.builders import ME, MEMBERSHIPS, SETTINGS, member, table_of
-from weave.model.runtime_containers import ContainerDetails
-from weave.traffic.sites.documents import render_traefik
+from weave.model.containers.runtime_containers import ContainerDetails
 from weave.traffic.sites.local_containers import select_site_containers
+from weave.traffic.sites.proxies.documents import render_traefik
 from weave.traffic.sites.state import Member
 
 SITE = {

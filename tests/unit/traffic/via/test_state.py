@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.codes.assertions import assert_replayed
-from weave.api.services import parse_service_label
-from weave.api.severity import WARNING
-from weave.api.via import forwarder_selector
+from weave.api.diagnosis.severity import WARNING
+from weave.api.traffic.services import parse_service_label
+from weave.api.traffic.via import forwarder_selector
 from weave.model.addresses import parse_address, parse_ip_interface, parse_network
 from weave.model.names import PeerName
 from weave.traffic.services.gossip import Placement, Service

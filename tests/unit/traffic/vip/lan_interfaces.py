@@ -4,7 +4,7 @@ from ipaddress import ip_interface
 
 from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
-from weave.traffic.vip.eligibility import LanSnapshot
+from weave.traffic.vip.core.eligibility import LanSnapshot
 
 NAMES = ("weave", "eth0", "wlan0", "kube-ipvs0", "down0", "veth0")
 

@@ -13,8 +13,8 @@ from store import Store
 from weave.api.address_request import DEFAULT_REQUEST
 from weave.api.errors import NotFound
 from weave.api.exports import MAX_SERVICES
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.remote_endpoints import ServiceIps
+from weave.controllers.containers.gossip.remote_endpoints import ServiceIps
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import IMPORT_OWNER_PREFIX

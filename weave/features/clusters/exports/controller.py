@@ -15,16 +15,16 @@ import trio
 
 from store import Store
 from weave.api import codes
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.exports import MAX_SERVICES, ServiceImportReport
-from weave.api.findings import Finding
 from weave.api.report import EndpointReport
-from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
 from weave.controllers.synced import InitialGossipSync
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.features.clusters.exports import findings, state
 from weave.features.clusters.exports.addresses import ALLOCATES, ClusterSetIpAllocator
 from weave.features.clusters.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes_service

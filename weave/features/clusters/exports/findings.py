@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.virtual_servers import VirtualServer
+from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.model.addresses import IPAddress
 from weave.traffic.balancing.pools import BackendAddress, Pools
 

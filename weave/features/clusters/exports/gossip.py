@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from weave.api.exports import MAX_BACKENDS, MAX_PORTS, PROPERTIES
-from weave.api.vip import is_unicast
+from weave.api.traffic.vip import is_unicast
 from weave.controllers.lww import ChannelCodec, VersionedValue, versioned
 from weave.defaults import MAX_PORT
 from weave.mesh import channels

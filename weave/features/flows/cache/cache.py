@@ -21,8 +21,8 @@ from weave.net.host import inspection
 from weave.net.model import Packed
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.netlink.netfilter.conntrack import FiveTuple
 from weave.netlink.replies import read_route
 
 MAX_UNREPORTED = 16384

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from weave.features.flows.cache.state import BridgedFlow
 from weave.model.protocols import IPPROTO_TCP
-from weave.netlink import conntrack
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
+from weave.netlink.netfilter import conntrack
 
 ESTABLISHED_TIMEOUT = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established")
 _PURPOSE = "update the conntrack entry of a cached connection"

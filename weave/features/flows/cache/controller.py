@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from weave.api.monitoring.samples import Sample, SampleKind
 from weave.api.report import FlowCacheReport
-from weave.api.samples import Sample, SampleKind
 from weave.controllers.component import Component
 from weave.controllers.lazy import late_import
 from weave.errors import EnvironmentFailure
@@ -21,8 +21,8 @@ from weave.features.flows.cache.activity import CNI_CHAIN_S, BusyPortDetector, P
 from weave.features.flows.cache.clsact import ClsactUnsupported, remove_leftover_filters
 from weave.logs import fields
 from weave.net.bridge.ports import BridgeForwardingView
-from weave.netlink.conntrack import FiveTuple
-from weave.system import bpf
+from weave.netlink.netfilter.conntrack import FiveTuple
+from weave.system.linux import bpf
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:

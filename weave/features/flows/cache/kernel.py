@@ -27,8 +27,8 @@ from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen
 from weave.netlink.qdiscs import ClsactHook
-from weave.system import bpf
-from weave.system.bpf import MapType, ProgramType, TcxHook
+from weave.system.linux import bpf
+from weave.system.linux.bpf import MapType, ProgramType, TcxHook
 
 BYTECODE = Path(__file__).with_name("bytecode.json")
 RING_BYTES = 1 << 16

@@ -13,7 +13,7 @@ from typing import NamedTuple, Self
 from weave.features.flows.cache.activity import BUSY_PACKETS
 from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.model import Mac, Packed
-from weave.netlink.conntrack import FiveTuple
+from weave.netlink.netfilter.conntrack import FiveTuple
 from weave.netlink.qdiscs import Qdisc
 
 MAX_FLOWS = 1024

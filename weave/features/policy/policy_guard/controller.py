@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.component import Component
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.errors import EnvironmentFailure
@@ -24,7 +24,7 @@ from weave.features.policy.policy_guard.ruleset import blocking_ruleset
 from weave.model.addresses import IPAddress
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.codec import KernelReply
-from weave.netlink.nftables import NFT_MSG_DELTABLE, NFT_MSG_DESTROYTABLE, changed_table_name
+from weave.netlink.netfilter.nftables import NFT_MSG_DELTABLE, NFT_MSG_DESTROYTABLE, changed_table_name
 from weave.nft.admission import SETS as ADMITTED_SETS
 from weave.nft.admission import has_policy_admission_table, has_policy_table
 from weave.nft.hooks import ADMISSION, DNS_DENIED_SETS

@@ -1,12 +1,12 @@
-"""Release the held bridge ports of containers that are not on the weave network (see `weave.nft.foreign_ports`)."""
+"""Release the held bridge ports of containers that are not on the weave network (see `weave.nft.rules.foreign_ports`)."""
 
 from collections.abc import Iterable
 
 from weave.netlink.connection import NetlinkFailure
-from weave.netlink.nftables import NOT_FOUND, element_transaction
-from weave.nft.foreign_ports import UNRELATED_PORTS, encode_ifindex, unrelated_port_elements
+from weave.netlink.netfilter.nftables import NOT_FOUND, element_transaction
 from weave.nft.hooks import ADMISSION
 from weave.nft.kernel import Nftables
+from weave.nft.rules.foreign_ports import UNRELATED_PORTS, encode_ifindex, unrelated_port_elements
 
 
 def sync_unrelated_ports(nftables: Nftables, ifindexes: Iterable[int]) -> None:

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from weave.nft.foreign_ports import hold_commands
 from weave.nft.hooks import ADMISSION, hook_declaration
+from weave.nft.rules.foreign_ports import hold_commands
 
 
 def blocking_ruleset(port_prefix: str, unrelated_ports: Iterable[int]) -> str:

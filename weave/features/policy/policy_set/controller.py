@@ -12,8 +12,8 @@ from dataclasses import replace
 import trio
 
 from weave.api import codes
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import FeatureDisabled, RouterNotReady
-from weave.api.findings import Finding
 from weave.api.policy_set import LOCAL_PREFIX, ReplacementDecision
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.component import Component, Stage

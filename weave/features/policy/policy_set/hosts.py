@@ -14,7 +14,7 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S, EnforcementReport, EnforcementState, HostEnforcementReport
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.change_counter import GenerationCounter

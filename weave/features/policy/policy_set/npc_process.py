@@ -19,8 +19,8 @@ from weave.config.settings import Settings
 from weave.defaults import NPC_SOCKET_NAME, NPC_UNIT
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.system.commands import first_line, run_program
+from weave.system.linux.sockets import is_socket_listening
 from weave.system.router_command import SERVICE, start_command
-from weave.system.sockets import is_socket_listening
 
 QUERY_TIMEOUT_S = 2.0
 REMOVAL_TIMEOUT_S = 30.0

@@ -14,8 +14,8 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
+from weave.api.diagnosis.findings import Finding
 from weave.api.errors import RouterNotReady
-from weave.api.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component
@@ -23,7 +23,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.policy.policy_set.controller import PolicySetController
 from weave.features.policy.policy_set.directory_watch import may_contain_policies, watch_directory
 from weave.features.policy.policy_set.npc_process import NpcProcess
-from weave.model.policy_labels import has_policy_labels
+from weave.model.containers.policy_labels import has_policy_labels
 from weave.nft.admission import has_policy_admission_table
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import replace_file, sync_directory

@@ -35,7 +35,7 @@ from weave.net.sleeve.control.messages import (
     encode_with_length,
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
-from weave.system.procfs import read_process_file
+from weave.system.linux.procfs import read_process_file
 
 log = logging.getLogger("weave.net")
 

@@ -18,7 +18,7 @@ from struct import Struct
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.pktinfo import CONTROL_BYTES
 from weave.net.sleeve.protocol.wire import HEADER_BYTES, RELAY_BYTES, DatagramType
-from weave.system.datagrams import IOVEC_BYTES, MSG_DONTWAIT, Msghdr, libc
+from weave.system.linux.datagrams import IOVEC_BYTES, MSG_DONTWAIT, Msghdr, libc
 
 UDP_SEGMENT = 103
 UDP_GRO = 104

@@ -17,7 +17,7 @@ from weave.net.sleeve.io.buffers import PAIR_BYTES, UDP_GRO, FragmentBuffer
 from weave.net.sleeve.io.pktinfo import CONTROL_BYTES, TOS_FROM_END, decode_ecn_mark
 from weave.net.sleeve.protocol.ecn import mark_of
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES
-from weave.system.datagrams import (
+from weave.system.linux.datagrams import (
     LENGTH_WORD,
     MMSGHDR_BYTES,
     MSG_DONTWAIT,

@@ -20,7 +20,7 @@ from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
 from weave.net.sleeve.io.pktinfo import IP_PKTINFO, encode_ecn, encode_source, to_ancillary_data
 from weave.net.sleeve.protocol.wire import Address, DatagramType, ip_of_address, relay_name_of
-from weave.system.sockets import set_buffer_size
+from weave.system.linux.sockets import set_buffer_size
 
 log = logging.getLogger("weave.sleeve")
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.nft.foreign.evaluator import (
     HookPoint,
     TracedPacket,

@@ -12,18 +12,20 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.text.hosts import EXPOSE
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.networks.isolation import NetworkIsolation
-from weave.controllers.networks.restrictions import Restrictions
+from weave.controllers.networks.firewall.isolation import NetworkIsolation
+from weave.controllers.networks.firewall.restrictions import Restrictions
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_interface, mac_bytes
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
-from weave.model.runtime_containers import PublishedPort, RuntimeContainer
-from weave.runtimes.docker.cache import ContainerCache
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.model.containers.runtime_containers import PublishedPort, RuntimeContainer
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import JoiningContainer
+from weave.runtimes.docker.client.events import ContainerEvent
 from weave.runtimes.docker.connectivity import findings
 from weave.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
 from weave.runtimes.docker.connectivity.forwarding import list_ipv6_interfaces, list_uplinks
@@ -39,9 +41,7 @@ from weave.runtimes.docker.connectivity.state import (
     build_restrictions,
     list_ipv6_ports,
 )
-from weave.runtimes.docker.daemon import DockerDaemon
-from weave.runtimes.docker.engine import JoiningContainer
-from weave.runtimes.docker.events import ContainerEvent
+from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler
 
 DEBOUNCE_S = 1.0

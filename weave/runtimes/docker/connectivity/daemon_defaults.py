@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from weave.errors import EnvironmentFailure
-from weave.system.procfs import PROC, read_process_file
+from weave.system.linux.procfs import PROC, read_process_file
 from weave.system.text_files import read_file
 
 CONFIG_FILE = "/etc/docker/daemon.json"

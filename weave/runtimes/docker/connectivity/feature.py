@@ -1,11 +1,11 @@
 """Build the controllers for the options and the IPv6 of Docker networks."""
 
 from weave.controllers.router_core import RouterCore
-from weave.runtimes.docker.cache import ContainerCache
+from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.runtimes.docker.connectivity.ipv6 import Ipv6Controller
 from weave.runtimes.docker.connectivity.records import ConnectivityRecords
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.runtimes.published_ports.feature import PublishedPorts
 
 

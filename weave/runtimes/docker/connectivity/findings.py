@@ -3,10 +3,11 @@
 from collections.abc import Collection, Iterator, Mapping
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.model.addresses import EVERYWHERE, IPAddress
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.model.go_booleans import TRUE
-from weave.model.runtime_containers import PublishedPort
+from weave.runtimes.docker.client.daemon import DockerNetworkInfo
 from weave.runtimes.docker.connectivity.listing import LAN_DRIVERS, ListedContainer
 from weave.runtimes.docker.connectivity.options import (
     BridgeOptions,
@@ -16,7 +17,6 @@ from weave.runtimes.docker.connectivity.options import (
     parse_bridge_options,
 )
 from weave.runtimes.docker.connectivity.state import EndpointRecord, NetworkSettings, ProxyReason, list_ipv6_ports
-from weave.runtimes.docker.daemon import DockerNetworkInfo
 from weave.runtimes.docker.driver.aliases import NAMES
 
 ENABLE_IPV6 = "com.docker.network.enable_ipv6"

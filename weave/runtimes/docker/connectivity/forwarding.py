@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure
 from weave.logs import fields

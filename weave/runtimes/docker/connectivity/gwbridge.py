@@ -11,13 +11,14 @@ from pathlib import Path
 
 import trio
 
-from weave.dns.upstream import read_host_resolvers
+from weave.dns.forwarder.upstream import read_host_resolvers
 from weave.errors import WeaveError
 from weave.logs import fields
 from weave.model.addresses import IPNetwork, parse_network
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.host import inspection
 from weave.netlink.connection import Netlink
+from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.connectivity.daemon_defaults import read_bridge_defaults
 from weave.runtimes.docker.connectivity.gwbridge_spec import (
     DEFAULT_MTU,
@@ -26,7 +27,6 @@ from weave.runtimes.docker.connectivity.gwbridge_spec import (
     find_daemon_mtu,
 )
 from weave.runtimes.docker.connectivity.listing import read_networks
-from weave.runtimes.docker.daemon import DockerDaemon
 
 log = logging.getLogger("weave.docker")
 

@@ -8,11 +8,11 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.model.addresses import EVERYWHERE, IPNetwork, int_to_address, parse_network
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
+from weave.runtimes.docker.client.daemon import DefaultAddressPool, DockerNetworkInfo
 from weave.runtimes.docker.connectivity.options import HOST_BINDING, ICC, MASQUERADE
-from weave.runtimes.docker.daemon import DefaultAddressPool, DockerNetworkInfo
 
 MTU = "com.docker.network.driver.mtu"
 DEFAULT_MTU = 1500

@@ -6,9 +6,9 @@ from math import inf
 
 import trio
 
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.netlink.codec import KernelReply, MalformedNetlink
-from weave.netlink.nftables import changed_table_name
+from weave.netlink.netfilter.nftables import changed_table_name
 from weave.nft.foreign.evaluator import HookPoint, TracedPacket, may_drop
 from weave.nft.foreign.reader import read_ruleset
 from weave.nft.foreign.ruleset import WEAVE_PREFIX, FirewallRuleset

@@ -21,14 +21,14 @@ import trio
 
 from weave.api.control import ContainerAttachment
 from weave.cni.netavark import PortMapping
-from weave.controllers.containers.exposure import GatewayPurpose, HostExposure
+from weave.controllers.containers.ips.exposure import GatewayPurpose, HostExposure
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces, raise_first_failure
-from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.networks.firewall.isolation import NetworkIsolation
+from weave.controllers.networks.firewall.vip_gateways import ALLOCATION_TIMEOUT_S
 from weave.controllers.networks.registry import DOCKER_PREFIX
-from weave.controllers.networks.vip_gateways import ALLOCATION_TIMEOUT_S
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.model.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_address
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.net.containers.namespace_state import NamespaceRoute, NamespaceScope, NamespaceState
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure

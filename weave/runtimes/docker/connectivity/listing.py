@@ -6,13 +6,13 @@ from typing import Any, cast
 
 from weave.defaults import MAX_PORT
 from weave.model.addresses import ip_address
-from weave.model.runtime_containers import PublishedPort
-from weave.runtimes.docker.cache import ContainerCache
+from weave.model.containers.runtime_containers import PublishedPort
+from weave.runtimes.docker.client.daemon import DockerNetworkInfo, parse_network_info
+from weave.runtimes.docker.client.engine import DockerApiClient, translate_parse_errors
 from weave.runtimes.docker.connectivity.state import DYNAMIC, PROTOCOL_NUMBERS
-from weave.runtimes.docker.container import DockerContainer
-from weave.runtimes.docker.daemon import DockerNetworkInfo, parse_network_info
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.driver.aliases import NAMES
-from weave.runtimes.docker.engine import DockerApiClient, translate_parse_errors
 
 LAN_DRIVERS = ("macvlan", "ipvlan")
 """These drivers publish no ports. They provide a gateway, so Docker does not add `docker_gwbridge` either."""

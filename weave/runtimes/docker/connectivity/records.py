@@ -9,7 +9,7 @@ from store import Store
 from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.defaults import MAX_PORT
 from weave.model.addresses import parse_address
-from weave.model.runtime_containers import PublishedPort
+from weave.model.containers.runtime_containers import PublishedPort
 from weave.runtimes.docker.connectivity.options import BridgeOptions
 from weave.runtimes.docker.connectivity.state import EndpointRecord, NetworkSettings
 from weave.schema import BOOL, PORT, TEXT, Key, Record, list_of, nullable, row_of

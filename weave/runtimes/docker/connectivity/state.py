@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from weave.controllers.networks.restrictions import BoundPorts, Restrictions
+from weave.controllers.networks.firewall.restrictions import BoundPorts, Restrictions
 from weave.model.addresses import EVERYWHERE, IPAddress
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
-from weave.model.runtime_containers import PublishedPort, RuntimeContainer
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.model.containers.runtime_containers import PublishedPort, RuntimeContainer
 from weave.netlink.sock_diag import Listener
 from weave.runtimes.docker.connectivity.options import BridgeOptions
 

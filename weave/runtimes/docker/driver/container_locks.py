@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 import trio
 
 from weave.errors import EnvironmentFailure
-from weave.runtimes.docker.engine import START_DEADLINE_S, DockerApiClient
+from weave.runtimes.docker.client.engine import START_DEADLINE_S, DockerApiClient
 
 POLL_INTERVAL_S = 0.01
 QUIET_POLLS = 5

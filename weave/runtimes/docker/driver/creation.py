@@ -20,7 +20,7 @@ from typing import Any
 
 import trio
 
-from weave.api.services import ONE_OFF_LABEL
+from weave.api.traffic.services import ONE_OFF_LABEL
 from weave.controllers.networks.compose import ComposeServiceDigests, digest_compose_service
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry
@@ -29,11 +29,11 @@ from weave.controllers.networks.subnet_allocator import build_overlap_error
 from weave.errors import EnvironmentFailure, LocalError
 from weave.logs import fields
 from weave.model.addresses import IPNetwork
-from weave.model.deployments import is_deployed
-from weave.runtimes.docker.container import DockerContainer
-from weave.runtimes.docker.daemon import DockerDaemon, DockerNetworkInfo, parse_network_info
+from weave.model.containers.deployments import is_deployed
+from weave.runtimes.docker.client.daemon import DockerDaemon, DockerNetworkInfo, parse_network_info
+from weave.runtimes.docker.client.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
+from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.driver.aliases import DRIVER
-from weave.runtimes.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.system.concurrency import run_concurrently
 
 log = logging.getLogger("weave.docker")

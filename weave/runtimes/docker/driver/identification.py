@@ -14,13 +14,13 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.model.labels import LABELS_UNKNOWN
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import DockerContainer, ListedEndpoint
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.model.containers.labels import LABELS_UNKNOWN
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer, ListedEndpoint
+from weave.runtimes.docker.dns.names import is_provisional
 from weave.runtimes.docker.driver.policy_labels import PolicyLabelRecord, inherit_policy_labels
 from weave.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
-from weave.runtimes.docker.names import is_provisional
 from weave.system.reconciler import Reconciler
 
 STARTING_INTERVAL_S = 0.5

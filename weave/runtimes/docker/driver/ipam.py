@@ -32,7 +32,7 @@ import trio
 from weave.api.address_request import DynamicIpRequest, StaticIpRequest
 from weave.api.control import DetachSpec
 from weave.api.errors import NotFound
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.rollback import shield_from_cancellation
 from weave.controllers.networks.controller import NetworkController
@@ -50,9 +50,9 @@ from weave.model.addresses import (
     parse_ip_interface,
     parse_network,
 )
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import DockerContainer
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.driver.container_locks import MAX_INSPECTED, ContainerLockProbe
 from weave.runtimes.docker.driver.protocol import Request
 from weave.runtimes.docker.driver.restart_queue import RestartQueue

@@ -21,7 +21,7 @@ import trio
 
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
-from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.controller import NetworkController
@@ -31,17 +31,19 @@ from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import IPInterface, parse_ip_interface, parse_network
-from weave.model.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
+from weave.model.containers.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
+from weave.model.containers.policy_labels import override_labels
+from weave.model.containers.withheld_labels import public_labels
 from weave.model.names import PeerName
-from weave.model.policy_labels import override_labels
-from weave.model.withheld_labels import public_labels
 from weave.net.datapath import Datapath
 from weave.net.naming import container_mac, validate_interface_name
-from weave.runtimes.docker.cache import ContainerCache
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import JoiningContainer
 from weave.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.runtimes.docker.connectivity.options import refuse_invalid_options
-from weave.runtimes.docker.container import DockerContainer, ListedEndpoint
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer, ListedEndpoint
+from weave.runtimes.docker.dns.names import DockerDnsController, is_provisional
 from weave.runtimes.docker.driver.aliases import DRIVER
 from weave.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.runtimes.docker.driver.identification import STARTING_INTERVAL_S, ContainerIdentifier
@@ -50,9 +52,7 @@ from weave.runtimes.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.runtimes.docker.driver.policy_labels import SERVICE_UNKNOWN, PolicyLabelRecord, inherit_policy_labels
 from weave.runtimes.docker.driver.protocol import Handler, Request
 from weave.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
-from weave.runtimes.docker.engine import JoiningContainer
 from weave.runtimes.docker.hairpin import HairpinRule
-from weave.runtimes.docker.names import DockerDnsController, is_provisional
 from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler, defer_reconcilers
 
 log = logging.getLogger("weave.docker")

@@ -15,13 +15,13 @@ from typing import Any, cast
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.api.ignored_labels import close_misspelt_policy_labels
-from weave.api.services import ONE_OFF_LABEL
+from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels
+from weave.api.traffic.services import ONE_OFF_LABEL
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.model.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, LABELS_UNKNOWN, Labels, compose_service_of
-from weave.model.policy_labels import DENY_ALL, POLICY_LABELS
-from weave.runtimes.docker.engine import DockerApiClient, translate_parse_errors
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, LABELS_UNKNOWN, Labels, compose_service_of
+from weave.model.containers.policy_labels import DENY_ALL, POLICY_LABELS
+from weave.runtimes.docker.client.engine import DockerApiClient, translate_parse_errors
 
 log = logging.getLogger("weave.docker")
 

@@ -14,7 +14,7 @@ from math import inf
 import trio
 
 from weave.logs import fields
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.driver.container_locks import ContainerLockProbe
 from weave.system.concurrency import poll_until
 

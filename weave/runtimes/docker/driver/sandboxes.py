@@ -21,25 +21,25 @@ import trio
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
-from weave.controllers.containers.leases import read_netns_inode
+from weave.controllers.containers.ips.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError
 from weave.logs import fields
 from weave.model.addresses import mac_bytes
-from weave.model.labels import Labels
+from weave.model.containers.labels import Labels
 from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.containers.hidden_routes import restore_routes, stash_overlapping_routes
 from weave.net.datapath import Datapath
 from weave.net.host.namespace import namespace, run_in_netns_async
-from weave.runtimes.docker.container import DockerContainer
-from weave.runtimes.docker.daemon import DockerDaemon
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import START_DEADLINE_S, JoiningContainer
+from weave.runtimes.docker.containers.container import DockerContainer
+from weave.runtimes.docker.dns.names import PROVISIONAL, DockerDnsController, is_provisional
 from weave.runtimes.docker.driver import interface_names
 from weave.runtimes.docker.driver.ipam import DockerIpamDriver
-from weave.runtimes.docker.engine import START_DEADLINE_S, JoiningContainer
-from weave.runtimes.docker.names import PROVISIONAL, DockerDnsController, is_provisional
 
 log = logging.getLogger("weave.docker")
 

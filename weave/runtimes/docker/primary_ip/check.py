@@ -9,11 +9,11 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.controllers.component import CheckInputs, Component
 from weave.errors import EnvironmentFailure, LocalError
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.net.host import inspection
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink

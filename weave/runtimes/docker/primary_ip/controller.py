@@ -14,7 +14,7 @@ from weave.controllers.containers.namespaces import ContainerNamespace, ManagedN
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.model.addresses import IPNetwork
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 from weave.net.containers.namespace_state import NamespaceScope, NamespaceState
 from weave.net.host.inspection import list_addresses
 from weave.netlink.connection import Netlink

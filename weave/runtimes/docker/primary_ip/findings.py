@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.model.addresses import IPAddress, IPInterface
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.netlink.replies import KernelRoute
 from weave.netlink.sock_diag import Listener
 from weave.nft.foreign.evaluator import HookPoint, TracedPacket, find_partial_and_full_drops

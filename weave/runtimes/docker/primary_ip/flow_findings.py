@@ -3,10 +3,10 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.model.addresses import IPAddress, IPInterface, parse_network
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
-from weave.netlink.conntrack import TCP_CONNTRACK_ESTABLISHED, NatEntry
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
+from weave.netlink.netfilter.conntrack import TCP_CONNTRACK_ESTABLISHED, NatEntry
 from weave.runtimes.docker.primary_ip.state import ContainerNat
 
 DOCKER_POOL = parse_network("172.16.0.0/12")

@@ -6,9 +6,9 @@ The external traffic of a container has its IP on `docker_gwbridge`, so such a r
 from collections.abc import Iterator, Mapping, Sequence
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.model.addresses import IPNetwork, ip_network, is_address, is_subnet_of
-from weave.model.foreign_interfaces import DOCKER_GATEWAY
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 from weave.nft.foreign.evaluator import list_verdicts_at_interface
 from weave.nft.foreign.ruleset import FirewallChain, FirewallRuleset, Json
 from weave.runtimes.docker.primary_ip.findings import quote_rule_text

@@ -10,7 +10,7 @@ The table needs no running router. The container's own NAT rules come first.
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_network
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.hooks import PRIMARY_IP
 from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.table import IP, MASQUERADE, Chain, Table, anonymous_set, base_chain, commented_rule

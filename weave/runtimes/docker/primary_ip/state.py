@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.model.addresses import IPAddress
-from weave.model.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
+from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY, ForeignInterface
 
 _DOCKER_BRIDGE = re.compile("docker0|br-[0-9a-f]{12}")
 """On another bridge, external clients may reach ports that are not published."""

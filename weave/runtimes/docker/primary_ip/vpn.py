@@ -13,7 +13,7 @@ from itertools import pairwise
 
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, IPNetwork, int_to_address, ip_network, is_address
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.netlink.replies import NetworkDevice
 from weave.nft.foreign.evaluator import HookPoint, TracedPacket, find_partial_and_full_drops, may_snat
 from weave.nft.foreign.ruleset import FirewallRuleset, Json

@@ -15,7 +15,7 @@ from weave.api.text.ids import short_id
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress
-from weave.runtimes.docker.container import DockerContainer
+from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.replacement.sockets import ContainerSockets
 from weave.runtimes.docker.replacement.state import REPLACEMENT, Replacement, choose_required_ports, list_labelled_ports
 from weave.runtimes.docker.replacement.switch import Environment, Switch

@@ -19,8 +19,8 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.previous_addresses import PREVIOUS_KINDS, ReservationKind
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
-from weave.runtimes.docker.container import DockerContainer
-from weave.runtimes.docker.engine import START_DEADLINE_S
+from weave.runtimes.docker.client.engine import START_DEADLINE_S
+from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.replacement.state import Replacement
 
 log = logging.getLogger("weave.docker")

@@ -12,8 +12,8 @@ from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import sock_diag
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG
 from weave.netlink.constants import AF_INET, AF_INET6
+from weave.netlink.netfilter.conntrack import NETLINK_SOCK_DIAG
 from weave.nft import runner as nft
 from weave.nft.hooks import DRAIN
 from weave.nft.kernel import Nftables

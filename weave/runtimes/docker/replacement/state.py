@@ -16,12 +16,12 @@ from typing import NamedTuple
 
 from weave.api.replacements import Phase, ReplacementReport
 from weave.api.report import FeatureRows
-from weave.api.services import LABEL, parse_service_label
-from weave.api.sites import SITE_LABEL, is_traefik_enabled
+from weave.api.traffic.services import LABEL, parse_service_label
+from weave.api.traffic.sites import SITE_LABEL, is_traefik_enabled
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, ip_address
-from weave.runtimes.docker.container import DockerContainer, Inspection
+from weave.runtimes.docker.containers.container import DockerContainer, Inspection
 from weave.schema import COUNT, IP, PORT, TEXT, Key, Record, list_of, set_of, text
 
 REMOVED = Inspection(state="removed")

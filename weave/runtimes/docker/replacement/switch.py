@@ -17,9 +17,9 @@ from weave.api.replacements import Phase
 from weave.api.report import FeatureRows
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import Inspection
-from weave.runtimes.docker.engine import START_DEADLINE_S, DockerApiClient, NoSuchObject
+from weave.runtimes.docker.client.engine import START_DEADLINE_S, DockerApiClient, NoSuchObject
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import Inspection
 from weave.runtimes.docker.replacement import state
 from weave.runtimes.docker.replacement.handover import Handover
 from weave.runtimes.docker.replacement.ruleset import REUSED_S

@@ -11,15 +11,15 @@ from pathlib import Path
 from store import Store
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.findings import THIS_HOST, ContainerRef, Finding
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding
 from weave.hooks import AsyncHook
 from weave.model.addresses import IPInterface
-from weave.model.resolv_conf import parse_name_servers
+from weave.model.dns.resolv_conf import parse_name_servers
 from weave.net.weave_net.devices import container_veth_names
-from weave.runtimes.docker.cache import ContainerCache
-from weave.runtimes.docker.container import DockerContainer, Inspection
-from weave.runtimes.docker.daemon import DockerDaemon
-from weave.runtimes.docker.engine import NoSuchObject
+from weave.runtimes.docker.client.daemon import DockerDaemon
+from weave.runtimes.docker.client.engine import NoSuchObject
+from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.container import DockerContainer, Inspection
 from weave.runtimes.docker.weave_net.record import TakeoverRecord, read_record, write_record
 from weave.system.reconciler import BURST_DEBOUNCE_S, Reconciler
 from weave.system.text_files import read_file

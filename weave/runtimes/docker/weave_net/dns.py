@@ -12,7 +12,7 @@ import trio
 
 from weave.api.report import FeatureRows
 from weave.clock import sleep_aligned_to_second
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.dns.server import DnsConfig, DnsServer
 from weave.model.addresses import IPInterface, ip_network
 from weave.model.protocols import DNS_PORT

@@ -13,8 +13,8 @@ import trio
 
 from store import Store
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import check_service_name
 from weave.api.text.ids import short_id
+from weave.api.traffic.services import check_service_name
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap

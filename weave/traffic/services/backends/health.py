@@ -11,7 +11,7 @@ interval + `RECHECK_S` + two check timeouts.
 from dataclasses import dataclass
 from math import floor, inf
 
-from weave.api.services import CHECK_INTERVAL_S
+from weave.api.traffic.services import CHECK_INTERVAL_S
 from weave.traffic.services.gossip import BackendState
 
 RECHECK_S = 0.5

@@ -19,13 +19,13 @@ from functools import cache, partial
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.http1 import InvalidResponseError, encode_request
-from weave.api.http_client import fetch_status
-from weave.api.services import HealthCheck
+from weave.api.http.http1 import InvalidResponseError, encode_request
+from weave.api.http.http_client import fetch_status
+from weave.api.traffic.services import HealthCheck
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.model.addresses import IPAddress, join_host_port
 from weave.net.host.namespace import namespace, run_in_each_netns
-from weave.system.resources import OutOfResources, raise_if_out_of_resources
+from weave.system.daemon.resources import OutOfResources, raise_if_out_of_resources
 from weave.traffic.services.namespaces import require_interface_in_netns
 
 NO_NAMESPACE = "no network namespace"
@@ -75,7 +75,7 @@ def describe_error(error: BaseException | None, *, uses_tls: bool) -> str:
 
 @cache
 def tls_context() -> ssl.SSLContext:
-    """Return the context for HTTPS checks. The router loads `ssl` at this first use (`weave.system.imports`)."""
+    """Return the context for HTTPS checks. The router loads `ssl` at this first use (`weave.system.daemon.imports`)."""
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     except (ImportError, OSError) as exc:

@@ -12,20 +12,20 @@ from math import ceil, inf
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.services import CHECK_TIMEOUT_S, ServicePort
-from weave.api.workloads import with_compose_labels
+from weave.api.monitoring.workloads import with_compose_labels
+from weave.api.traffic.services import CHECK_TIMEOUT_S, ServicePort
 from weave.logs import RateLimit, fields
 from weave.model.addresses import IPAddress, IPNetwork
-from weave.model.runtime_containers import Unready
+from weave.model.containers.runtime_containers import Unready
 from weave.netlink.messages import get_reply_route
-from weave.system.resources import OutOfResources, max_concurrent_operations
+from weave.system.daemon.resources import OutOfResources, max_concurrent_operations
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS
 from weave.traffic.services.backends.health import RECHECK_S, BackendHealth
 from weave.traffic.services.backends.health_checks import run_health_check
 from weave.traffic.services.definitions.networks import Member
 from weave.traffic.services.gossip import Backend, BackendState, Service
 from weave.traffic.services.replies.controller import ReplyRouteState
-from weave.traffic.vip.container_route import ROUTE_CHECK_INTERVAL_S, find_output_device, routes_through_weave
+from weave.traffic.vip.kernel.container_route import ROUTE_CHECK_INTERVAL_S, find_output_device, routes_through_weave
 
 log = logging.getLogger("weave.services")
 

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
-from weave.system.proc_net import TCP_ESTABLISHED
-from weave.system.resources import raise_if_out_of_resources
-from weave.system.tcp_sockets import TcpSocket, read_tcp_sockets
+from weave.system.daemon.resources import raise_if_out_of_resources
+from weave.system.linux.proc_net import TCP_ESTABLISHED
+from weave.system.linux.tcp_sockets import TcpSocket, read_tcp_sockets
 from weave.traffic.services.gossip import Backend, Service
 from weave.traffic.services.namespaces import ServiceClient, run_in_client_namespaces
 

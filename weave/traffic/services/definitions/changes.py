@@ -6,7 +6,7 @@ includes the option that restores the old value.
 
 from shlex import quote
 
-from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, parse_health_check
+from weave.api.traffic.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, parse_health_check
 from weave.traffic.services.gossip import Service
 
 Settings = dict[str, tuple[str, str]]

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.errors import Conflict
-from weave.api.services import ANY, ServiceReport, ServiceSpec
-from weave.api.via import check_target_addresses
+from weave.api.traffic.services import ANY, ServiceReport, ServiceSpec
+from weave.api.traffic.via import check_target_addresses
 from weave.controllers.hosts.directory import HostDirectory
 from weave.mesh.service import MeshService
 from weave.model.addresses import IPNetwork

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from weave.api.services import ServiceSpec
+from weave.api.traffic.services import ServiceSpec
 from weave.controllers.hosts.directory import HostDirectory
 from weave.mesh.capabilities import require_via_allowed
 from weave.mesh.views import PeerView

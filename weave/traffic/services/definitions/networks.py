@@ -10,10 +10,10 @@ only to the other networks of its backends, and never to an unrelated container 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from weave.api.services import ServiceSpec, parse_selector_labels, service_label_selector
+from weave.api.traffic.services import ServiceSpec, parse_selector_labels, service_label_selector
 from weave.errors import LocalError
 from weave.model.addresses import IPInterface, IPNetwork, is_subnet_of
-from weave.model.labels import compose_service_of
+from weave.model.containers.labels import compose_service_of
 from weave.model.names import PeerName
 from weave.model.networks import NetworkMap, most_specific_subnet
 from weave.traffic.services.gossip import Backend, BackendState, Placement, Service

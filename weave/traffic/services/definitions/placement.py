@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
 
-from weave.api.services import ServiceSpec
-from weave.api.workloads import with_compose_labels
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID, AddressManager
+from weave.api.monitoring.workloads import with_compose_labels
+from weave.api.traffic.services import ServiceSpec
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID, AddressManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure, WeaveError

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.services import ServiceSpec
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.services import ServiceSpec
 from weave.model.addresses import IPAddress
 from weave.traffic.services.gossip import Service
 

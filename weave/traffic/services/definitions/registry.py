@@ -13,10 +13,10 @@ import trio
 
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import ServiceSpec, check_service_name, service_label_selector
-from weave.api.via import target_ip_version
-from weave.controllers.containers.addresses import AddressManager, matches_address_request
-from weave.controllers.containers.remote_endpoints import ServiceIps
+from weave.api.traffic.services import ServiceSpec, check_service_name, service_label_selector
+from weave.api.traffic.via import target_ip_version
+from weave.controllers.containers.gossip.remote_endpoints import ServiceIps
+from weave.controllers.containers.ips.addresses import AddressManager, matches_address_request
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError

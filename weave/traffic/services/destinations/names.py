@@ -8,7 +8,7 @@ import re
 from collections.abc import Collection, Iterable
 
 from weave.dns.labels import Labels, labels_of
-from weave.dns.record_store import RecordStore
+from weave.dns.records.record_store import RecordStore
 from weave.model.addresses import IPAddress
 
 _UP_TO_LAST_WILDCARD = re.compile(r"^.*[*?][^.]*")

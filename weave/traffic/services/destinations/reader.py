@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterator, Sequence
 
 import trio
 
-from weave.api.destinations import DestinationsReport, ServiceFrontend
-from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.dns.record_store import RecordStore
+from weave.api.diagnosis.destinations import DestinationsReport, ServiceFrontend
+from weave.controllers.containers.gossip.endpoint_publisher import EndpointPublisher
+from weave.dns.records.record_store import RecordStore
 from weave.system.concurrency import poll_until
 from weave.traffic.services.destinations.names import resolve_patterns
 from weave.traffic.services.publish.controller import PortPublisher

@@ -17,13 +17,13 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
-from weave.api.services import PublishReport, ServicePort, ServiceSpec
+from weave.api.diagnosis.findings import Finding
+from weave.api.traffic.services import PublishReport, ServicePort, ServiceSpec
 from weave.config.settings import Settings
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.lww import PerPeerMap
-from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.controllers.networks.firewall.vip_gateways import GatewayUser, VipGatewayController
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import GossipTable
 from weave.logs import fields
@@ -32,7 +32,7 @@ from weave.model.addresses import IPAddress, IPInterface
 from weave.model.names import PeerName
 from weave.model.protocols import IPPROTO_UDP
 from weave.net.host import sysctl
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.conntrack import StaleEntryFilter, delete_stale_on_host
 from weave.system.concurrency import poll_until
 from weave.system.reconciler import Reconciler

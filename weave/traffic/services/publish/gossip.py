@@ -6,7 +6,7 @@ value  a `PublishStatus`. Unknown map keys are skipped.
 
 from dataclasses import dataclass
 
-from weave.api.services import MAX_PORTS, ServicePort, parse_port
+from weave.api.traffic.services import MAX_PORTS, ServicePort, parse_port
 from weave.controllers.lww import ChannelCodec
 from weave.mesh import channels
 from weave.schema import TEXT, Key, Record, list_of, row_of, text

@@ -7,9 +7,9 @@ from contextlib import suppress
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG
+from weave.netlink.netfilter.conntrack import NETLINK_SOCK_DIAG
 from weave.netlink.sock_diag import Listener, dump_listeners, read_listener
-from weave.system.procfs import list_pids, read_process_file
+from weave.system.linux.procfs import list_pids, read_process_file
 
 DOCKER_PROCESSES = ("docker-proxy", "dockerd")
 """One of these processes binds each port that Docker publishes."""

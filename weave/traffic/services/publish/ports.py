@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 
 from weave.api.errors import Conflict
-from weave.api.services import Protocol, ServicePort, ServiceSpec
+from weave.api.traffic.services import Protocol, ServicePort, ServiceSpec
 from weave.model.addresses import IPAddress, unspecified_address
 from weave.model.names import PeerName
 from weave.net.crypt.limits import WIREGUARD_PORT_OFFSET

@@ -9,8 +9,8 @@ from functools import partial
 import trio
 
 from weave.api.control import ContainerAttachment
-from weave.api.services import ServicePort
 from weave.api.text.ids import short_id
+from weave.api.traffic.services import ServicePort
 from weave.controllers.component import Component
 from weave.controllers.containers.namespaces import ContainerNamespace, ManagedNamespaces, raise_first_failure
 from weave.controllers.networks.registry import DOCKER_PREFIX

@@ -25,10 +25,10 @@ from weave.defaults import MAX_PORT
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork, is_subnet_of
 from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.policy_routing import SocketRule
-from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import REPLY_SOURCE
 from weave.nft.marks import VIA_PUBLISHED_PORT
 from weave.nft.routing import FIRST_REPLY_TABLE, OVERLAY_PRIORITY, REPLY_FALLBACK_PRIORITY, REPLY_PRIORITY
+from weave.nft.rules.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import NamedTuple
 
-from weave.api.sites import SITE_LABEL, is_traefik_enabled, normalise_host_name
+from weave.api.traffic.sites import SITE_LABEL, is_traefik_enabled, normalise_host_name
 from weave.traffic.sites.traefik.rules import guess_host_names
 
 _ADMITS_EVERY_REQUEST = re.compile(

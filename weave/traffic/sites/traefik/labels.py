@@ -20,8 +20,8 @@ from importlib.resources import files
 from typing import Any
 
 from weave.errors import LocalError
+from weave.model.containers.labels import TRAEFIK_CONFIG_PREFIXES
 from weave.model.go_booleans import FALSE, TRUE
-from weave.model.labels import TRAEFIK_CONFIG_PREFIXES
 
 type Options = dict[str, Any]
 type Schema = str | list[Schema] | Mapping[str, Schema]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from weave.api.sites import ENABLE_LABEL, SITE_LABEL, is_traefik_enabled, normalise_host_name
+from weave.api.traffic.sites import ENABLE_LABEL, SITE_LABEL, is_traefik_enabled, normalise_host_name
 from weave.model.go_booleans import FALSE, TRUE
 from weave.traffic.sites.gossip import SiteContainer
 from weave.traffic.sites.traefik.access_control import find_login_typo, may_restrict_clients

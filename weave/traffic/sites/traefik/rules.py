@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import product
 
-from weave.api.sites import normalise_host_name
+from weave.api.traffic.sites import normalise_host_name
 
 MAX_DEPTH = 32
 HOST_MATCHERS = ("host", "hostsni")

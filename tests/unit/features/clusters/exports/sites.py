@@ -15,8 +15,8 @@ from tests.unit.features.clusters.cluster_hosts import Host
 from tests.unit.features.clusters.exports.api_server import ApiServer
 from tests.unit.kube.server import asking
 from weave.controllers.component import ComponentRegistry
-from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker
+from weave.controllers.containers.gossip.remote_endpoints import GossipedAddressTracker, RemoteConflictChecker
+from weave.controllers.containers.ips.addresses import AddressManager
 from weave.dns.labels import labels_of
 from weave.features.clusters.exports.addresses import ClusterSetIpAllocator
 from weave.features.clusters.exports.controller import ExportDependencies, ServiceExportController

@@ -13,7 +13,7 @@ from tests.unit.component_warnings import warning_texts
 from tests.unit.features.clusters.cluster_hosts import EAST, WEST
 from tests.unit.features.clusters.exports.sites import HTTP, NAME, Site, running
 from tests.unit.mesh.loopback import until
-from weave.api.severity import BROKEN
+from weave.api.diagnosis.severity import BROKEN
 
 pytestmark = pytest.mark.slow
 W1, W2, E1 = "10.32.0.1", "10.32.0.2", "10.40.0.1"

@@ -11,10 +11,10 @@ from tests.unit.dns.support import intercept, make_query, rcode, read
 from tests.unit.features.clusters.cluster_hosts import EAST, WEST
 from tests.unit.features.clusters.exports.sites import NAME, Router, running
 from tests.unit.mesh.loopback import address_of, until
+from weave.api.diagnosis.severity import BROKEN
+from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.exports import render_service_imports
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec
-from weave.api.severity import BROKEN
-from weave.api.virtual_servers import VirtualServer
+from weave.api.traffic.services import HealthCheck, ServicePort, ServiceSpec
 from weave.controllers import synced
 from weave.features.clusters.exports import addresses, controller
 from weave.features.clusters.exports.cleanup import build_cleanup_component

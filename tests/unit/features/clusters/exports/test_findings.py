@@ -4,9 +4,9 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 from tests.unit.diagnosis.trace_inputs import network
-from weave.api.severity import severity_of
+from weave.api.diagnosis.severity import severity_of
+from weave.diagnosis.checks.vip_check import _virtual_server_paths_to_probe
 from weave.diagnosis.status import parse_status
-from weave.diagnosis.vip_check import _virtual_server_paths_to_probe
 from weave.features.clusters.exports.findings import build_virtual_server, explain_missing_backends
 from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
 

@@ -31,7 +31,7 @@ def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     def call(*_: object) -> int:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr("weave.system.bpf._bpf_syscall", call)
+    monkeypatch.setattr("weave.system.linux.bpf._bpf_syscall", call)
 
 
 @pytest.mark.parametrize(

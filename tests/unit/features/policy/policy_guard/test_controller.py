@@ -11,7 +11,7 @@ import trio.testing
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.features.policy.policy_guard import controller
 from weave.netlink.codec import KernelReply
-from weave.netlink.nftables import (
+from weave.netlink.netfilter.nftables import (
     NFNL_SUBSYS_NFTABLES,
     NFPROTO_BRIDGE,
     NFT_MSG_DELSETELEM,

@@ -12,8 +12,8 @@ from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.policy.policy_set.replicas import REMOTE, make_replica
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.fake_kernel import FakeKernel
+from weave.api.diagnosis.severity import BROKEN
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
-from weave.api.severity import BROKEN
 from weave.controllers.synced import InitialGossipSync
 from weave.features.policy.policy_set.gossip import ReplicaSummary, decode_summary
 from weave.features.policy.policy_set.hold.controller import PolicyHoldController

@@ -8,8 +8,8 @@ from store import MemoryStore
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.policy.policy_set.replicas import make_replica, receive
 from tests.unit.mesh.loopback import make_service
+from weave.api.diagnosis.severity import WARNING
 from weave.api.policy_set import ReplacementDecision
-from weave.api.severity import WARNING
 from weave.features.policy.policy_rollback.core import build_set_records, plan_set_rollback
 from weave.features.policy.policy_set.controller import PolicySetController
 from weave.features.policy.policy_set.gossip import ReplicaSummary

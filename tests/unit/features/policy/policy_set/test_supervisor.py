@@ -10,12 +10,12 @@ from trio.testing import MockClock
 
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.features.policy.policy_set.supervised_host import Host
+from weave.api.diagnosis.severity import BROKEN
 from weave.api.errors import RouterNotReady
-from weave.api.severity import BROKEN
 from weave.features.policy.policy_set import supervisor
 from weave.features.policy.policy_set.gossip import ReplicaSummary, decode_summary
 from weave.features.policy.policy_set.supervisor import LINGER_S
-from weave.model.policy_labels import encode_policy_labels
+from weave.model.containers.policy_labels import encode_policy_labels
 
 PLAIN: Any = SimpleNamespace(container="plain", labels={})
 LABELLED: Any = SimpleNamespace(container="labelled", labels=encode_policy_labels({"weave.allow": "web"}))

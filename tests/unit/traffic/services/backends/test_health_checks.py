@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream
 
-from weave.api.http_client import MAX_STATUS_SEARCH_BYTES
+from weave.api.http.http_client import MAX_STATUS_SEARCH_BYTES
 from weave.dns.message import encode_error, parse_query
 from weave.traffic.services.backends.health_checks import DNS_QUERY, dns_response_error, http_check_error, tls_context
 

@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.traffic.services.test_exhaustion import SHOP, WEB, succeed
-from weave.api.services import HealthCheck
+from weave.api.traffic.services import HealthCheck
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.model.addresses import parse_address
 from weave.traffic.services.backends import local_backends

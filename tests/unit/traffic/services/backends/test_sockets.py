@@ -2,9 +2,9 @@
 
 import sys
 
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.api.traffic.services import HealthCheck, ServicePort, ServiceSpec
 from weave.model.addresses import parse_address
-from weave.system.tcp_sockets import parse_tcp_sockets
+from weave.system.linux.tcp_sockets import parse_tcp_sockets
 from weave.traffic.services.backends.sockets import count_backend_connections, count_established_sockets
 from weave.traffic.services.gossip import Backend, BackendState, Service
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import ServiceSpec, parse_service_label
-from weave.api.via import forwarder_selector
+from weave.api.traffic.services import ServiceSpec, parse_service_label
+from weave.api.traffic.via import forwarder_selector
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.lww import VersionedValue
 from weave.controllers.presence.view import Presence

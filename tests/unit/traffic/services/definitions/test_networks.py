@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.api.traffic.services import HealthCheck, ServicePort, ServiceSpec
 from weave.controllers.lww import VersionedValue
 from weave.errors import LocalError
 from weave.model.names import PeerName

@@ -9,9 +9,9 @@ from trio.testing import MockClock
 from tests.unit.codes.assertions import assert_replayed
 from tests.unit.traffic.services.host import PEER, Host
 from weave.api import codes
+from weave.api.diagnosis.severity import BROKEN
 from weave.api.errors import Conflict
-from weave.api.services import parse_service_label
-from weave.api.severity import BROKEN
+from weave.api.traffic.services import parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.mesh.gossip.entries import ChannelChange
 from weave.model.address_ranges import parse_ranges

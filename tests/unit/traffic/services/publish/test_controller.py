@@ -11,12 +11,12 @@ from tests.unit.codes.assertions import assert_replayed
 from tests.unit.threads import run_without_thread
 from tests.unit.traffic.services.host import ME, PEER, Host
 from weave.api.address_request import parse_address_requests
+from weave.api.diagnosis.severity import BROKEN, WARNING
 from weave.api.errors import Conflict
-from weave.api.services import ServiceSpec, parse_service_label, publish_warnings
-from weave.api.severity import BROKEN, WARNING
+from weave.api.traffic.services import ServiceSpec, parse_service_label, publish_warnings
 from weave.controllers.hosts.directory import HostRecord
 from weave.mesh.gossip.entries import ChannelChange
-from weave.netlink.conntrack import NatEntry
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.netlink.sock_diag import Listener
 from weave.nft.conntrack import StaleEntryFilter
 from weave.traffic.external_ips import dnat

@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 import pytest
 
 from weave.api.errors import Conflict
-from weave.api.services import ServiceSpec, parse_port, parse_service_label
+from weave.api.traffic.services import ServiceSpec, parse_port, parse_service_label
 from weave.netlink.policy_routing import add_socket_rule, read_socket_rule
 from weave.netlink.sock_diag import Listener
 from weave.traffic.services.publish.ports import (

@@ -13,12 +13,12 @@ from dataclasses import replace
 import trio
 
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.diagnosis.findings import Finding
 from weave.api.policy_set import ENFORCE_TIMEOUT_S
 from weave.api.report import EndpointReport
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.component import CheckInputs, Component, Stage
-from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.synced import POLL_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy.policy_set.controller import MAX_LISTED, PolicySetController

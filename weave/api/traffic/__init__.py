@@ -1,0 +1,1 @@
+"""The specifications and the reports of services, sites, VIPs and egress rules."""

@@ -1,0 +1,1 @@
+"""Gossip the endpoints of this host, and track those of other hosts."""

@@ -1,0 +1,1 @@
+"""Assign the IPs of containers and of the host, and find conflicts."""

@@ -1,0 +1,1 @@
+"""The collectors of `weave check` without arguments."""

@@ -1,0 +1,1 @@
+"""The findings about hosts, their routers and the underlay. No I/O."""

@@ -1,0 +1,1 @@
+"""Probe the path between two endpoints, and the names that resolve to them."""

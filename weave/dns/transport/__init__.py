@@ -1,0 +1,1 @@
+"""Receive queries and send replies over UDP and TCP."""

@@ -1,0 +1,1 @@
+"""The cluster record: register a node, and reclaim the IP ranges of deleted nodes."""

@@ -1,0 +1,1 @@
+"""The value types for containers and their labels."""

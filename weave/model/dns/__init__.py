@@ -1,0 +1,1 @@
+"""The parsers of domain names, DNS replies and resolv.conf."""

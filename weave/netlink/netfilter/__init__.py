@@ -1,0 +1,1 @@
+"""The messages of conntrack, nftables, ipset, NFLOG and NFQUEUE."""

@@ -1,0 +1,1 @@
+"""The messages of WireGuard, XFRM and Open vSwitch."""

@@ -1,0 +1,1 @@
+"""The rules and limits that several tables share. No I/O."""

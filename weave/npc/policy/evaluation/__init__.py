@@ -1,0 +1,1 @@
+"""The semantics of policy: decide which connections are allowed. No I/O."""

@@ -1,0 +1,1 @@
+"""Parse manifests and labels into the policy model. No I/O."""

@@ -1,0 +1,1 @@
+"""Track Docker's containers, and start or reattach those that need it."""

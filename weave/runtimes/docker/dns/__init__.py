@@ -1,0 +1,1 @@
+"""The names that Docker containers have and resolve."""

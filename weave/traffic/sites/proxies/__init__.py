@@ -1,0 +1,1 @@
+"""Give each Traefik and each Caddy its configuration."""

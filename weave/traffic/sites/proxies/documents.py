@@ -1,0 +1,111 @@
+"""Render the site table for one proxy: as Traefik's dynamic configuration, or as a Caddyfile. No I/O.
+
+A Caddyfile gets only validated host names, IPs and ports, so no label can add a directive. Without
+`stream_close_delay`, each change of any site would close the WebSockets of all sites. There is no `fail_duration`:
+Caddy counts a cancelled upload as a failure, so any visitor could take the containers of a site out of service.
+"""
+
+import json
+from collections.abc import Collection
+from hashlib import blake2s
+
+from weave.api.traffic.sites import PROVIDER_PORT, ProxyType
+from weave.model.addresses import IPAddress, join_host_port
+from weave.traffic.sites.proxies.scope import ProxyScope
+from weave.traffic.sites.routing.definitions import Definition
+from weave.traffic.sites.routing.table import SiteTable
+from weave.traffic.sites.state import Memberships
+from weave.traffic.sites.traefik.allow_lists import exclude_gateways
+from weave.traffic.sites.traefik.labels import Options
+from weave.traffic.sites.traefik.objects import MIDDLEWARES, SERVICES
+
+CADDYFILE_HEADER = """\
+# weave generates this file from the label weave.site. Put global options and other sites in /etc/caddy/*.caddy.
+import /etc/caddy/*.caddy
+
+(weave_upstream) {
+	lb_policy round_robin
+	lb_try_duration 5s
+	stream_close_delay 24h
+	transport http {
+		dial_timeout 1500ms
+	}
+}
+"""
+_REVISION_SITE = """
+# The router reads here which revision of this file Caddy has loaded.
+http://127.0.0.1:{port} {{
+	bind 127.0.0.1
+	header Weave-Retry {retry_count}
+	respond {revision}
+}}
+"""
+
+
+def render_traefik(
+    table: SiteTable, memberships: Memberships, workload: str = "", gateways: Collection[IPAddress] = ()
+) -> bytes:
+    """Return the JSON for a Traefik that is in these networks. `gateways` are the IPs of its host's Docker bridges."""
+    config: Options = {}
+    for name, definition in ProxyScope(table, memberships, workload).select_definitions().items():
+        options = definition.proxy_object.options
+        if name.kind == SERVICES:
+            options = _render_service(table, definition, memberships)
+        elif name.kind == MIDDLEWARES:
+            options = exclude_gateways(options, gateways)
+        if options and definition.applies_to(ProxyType.TRAEFIK):
+            config.setdefault(name.protocol, {}).setdefault(name.kind, {})[name.name] = options
+    # Traefik parses the JSON as YAML, which has no escapes for surrogate pairs.
+    return json.dumps(config, ensure_ascii=False, sort_keys=True).encode()
+
+
+def _render_service(table: SiteTable, service: Definition, memberships: Memberships) -> Options:
+    """Return the options of a service. An HTTP service without servers answers 503; another one is left out."""
+    options = service.proxy_object.options
+    servers = _list_servers(table, service, memberships)
+    balancer = {**options.get("loadbalancer", {}), **({"servers": servers} if servers else {})}
+    if service.proxy_object.name.protocol == "http":
+        return {**options, "loadbalancer": {"passhostheader": "true", **balancer}}  # Traefik rejects an empty section
+    return {**options, "loadbalancer": balancer} if servers else {}
+
+
+def _list_servers(table: SiteTable, service: Definition, memberships: Memberships) -> list[dict[str, str]]:
+    is_http = service.proxy_object.name.protocol == "http"
+    servers = {}
+    for member, server in service.servers.items():
+        assert server is not None
+        if not server.port:
+            servers[member] = dict(server.options)
+        elif (address := member.address_for(memberships, table.networks)) is not None:
+            endpoint = join_host_port(str(address), server.port)
+            target = {"url": f"{server.scheme}://{endpoint}"} if is_http else {"address": endpoint}
+            servers[member] = {**server.options, **target}
+    unique = {tuple(sorted(servers[member].items())) for member in table.hosts.select(servers)}
+    return [dict(server) for server in sorted(unique)]
+
+
+def render_caddyfile(table: SiteTable, memberships: Memberships, proxy_type: ProxyType) -> str:
+    """Return the Caddyfile for a Caddy that is in these networks."""
+    scheme = "http" if proxy_type is ProxyType.CADDY_HTTP else "https"
+    blocks = {}
+    for router in filter(ProxyScope(table, memberships).includes, table.routers()):
+        if router.applies_to(proxy_type) and (service := table.service_of(router)) is not None:
+            [host_name] = router.proxy_object.rule.host_names
+            upstreams = " ".join(server["url"] for server in _list_servers(table, service, memberships))
+            handler = f"reverse_proxy {upstreams} {{\n\t\timport weave_upstream\n\t}}" if upstreams else "respond 503"
+            blocks[host_name] = f"\n{scheme}://{host_name} {{\n\t{handler}\n}}\n"
+    return CADDYFILE_HEADER + "".join(blocks[host_name] for host_name in sorted(blocks))
+
+
+def revision_of(caddyfile: str) -> str:
+    """Return the revision of a result of `render_caddyfile`."""
+    return blake2s(caddyfile.encode(), digest_size=8).hexdigest()
+
+
+def add_revision_site(caddyfile: str, retry_count: int) -> str:
+    """Return a Caddyfile with the site that `caddy_monitor` polls.
+
+    A new `retry_count` makes Caddy reload the same revision. Caddy would ignore a changed comment.
+    """
+    revision = revision_of(caddyfile)
+    return caddyfile + _REVISION_SITE.format(port=PROVIDER_PORT, revision=revision, retry_count=retry_count)

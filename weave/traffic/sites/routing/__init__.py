@@ -1,0 +1,1 @@
+"""Merge the labels of all containers into one table of HTTP routes. No I/O."""

@@ -1,0 +1,1 @@
+"""What `weave sites` and `weave check` report about sites. No I/O."""

@@ -1,0 +1,1 @@
+"""Hand over or reset the connections of a VIP that moves."""

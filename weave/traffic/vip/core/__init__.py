@@ -1,0 +1,1 @@
+"""Decide which host owns each VIP, and when the VIP fails over."""

@@ -1,0 +1,1 @@
+"""Read and write the interfaces, routes and packet sockets that VIPs need."""

@@ -1,0 +1,1 @@
+"""Probe the LAN by ARP or NDP, to find an owner that has lost it."""
