@@ -34,8 +34,9 @@ TRAEFIK_VERSION := 3.7.1
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all
 C_TESTS := $(addprefix tests/unit/net/sleeve/,test_aes_gcm.py test_fast_path.py test_fast_relay.py test_merging.py) \
 	tests/unit/dns/test_reply_cache.py tests/unit/controllers/dns/test_dns_queues.py
-LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/test_tap.py dns/test_datagram_batch.py \
-	$(addprefix netlink/test_,codec.py messages.py nftables.py replies.py wireguard.py xfrm.py) system/test_pidfd.py \
+LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/test_tap.py dns/transport/test_datagram_batch.py \
+	$(addprefix netlink/test_,codec.py messages.py replies.py) netlink/netfilter/test_nftables.py \
+	netlink/tunnels/test_wireguard.py netlink/tunnels/test_xfrm.py system/linux/test_pidfd.py \
 	features/flows/cache/test_state.py traffic/services/backends/test_sockets.py)
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --generate-hashes --no-header --no-annotate --no-emit-index-url

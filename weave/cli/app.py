@@ -16,7 +16,7 @@ import click
 from weave import __version__
 from weave.api.client import Refused
 from weave.api.codes import finding_types_by_code
-from weave.api.text.formatting import suggest_similar_name
+from weave.api.text.suggestions import suggest_similar_name
 from weave.cli.common import GroupWithSuggestions, router_option_hint, trim_argument_whitespace
 from weave.cli.diagnosis.finding_help import explain_code
 from weave.cli.removed_commands import removed_command_message, removed_command_shell_output, removed_option_message

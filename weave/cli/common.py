@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from weave.api.client import Client
-from weave.api.text.formatting import suggest_similar_name
+from weave.api.text.suggestions import suggest_similar_name
 from weave.cli.tables import Terminal
 from weave.config.advice import config_command_hint
 

@@ -1,1 +1,1 @@
-"""The router's optional features, one package each, grouped by subject. docs/dev/design.md shows their layers."""
+"""The optional features of the router, one package each. docs/dev/design.md shows their layers."""

@@ -1,7 +1,7 @@
 """Fetch the settings for joining a mesh from one of its routers, with an invitation token.
 
-Both hosts prove in the handshake that they know the token (`weave.mesh.keys.invitations`). A host without the token cannot
-supply settings, and learns nothing that helps to guess the token.
+Both hosts prove in the handshake that they know the token (`weave.mesh.keys.invitations`). A host without the token
+cannot supply settings, and learns nothing that helps to guess the token.
 """
 
 import secrets

@@ -1,8 +1,8 @@
 """Sends heartbeats to the neighbours round-robin, and processes received heartbeats.
 
 A heartbeat carries the root hashes of all gossip channels, for anti-entropy. Heartbeats need not detect dead hosts,
-because TCP keep-alive does that (`weave.mesh.transport.link`). So each round goes only to a few neighbours, and idle traffic
-barely grows with the number of neighbours. New connections with no measured RTT get heartbeats first.
+because TCP keep-alive does that (`weave.mesh.transport.link`). So each round goes only to a few neighbours, and idle
+traffic barely grows with the number of neighbours. New connections with no measured RTT get heartbeats first.
 
 A peer with many neighbours skips those that are in sync, as in the Trickle algorithm (RFC 6206). Every
 `IDLE_HEARTBEAT_INTERVAL_S`, it sends to all neighbours in one batch, which costs less CPU time than many small rounds.

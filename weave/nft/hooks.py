@@ -275,7 +275,7 @@ HANDOVER_ZONE = 6785
 PROBE_TTLS = range(196, 200)
 """The TTLs of the probes of `weave check`, which start at the highest. A mark would not survive a veth or a tunnel."""
 SNAT_TTL = 195
-"""The TTL of a packet to a container whose source a host has replaced with its own IP (`weave.nft.rules.snat_marker`)."""
+"""The TTL of a packet to a container whose source a host has replaced with its own IP (`snat_marker`)."""
 SNAT_PROBE_TTL = PROBE_TTLS[0]
 """The TTL of such a packet if it is a probe."""
 HTTP_PROXY = "weave-http"

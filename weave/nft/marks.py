@@ -7,8 +7,8 @@ them. A frame enters the bridge without a mark. In the IP stack, `PacketMark.cla
     0x80000000  VALID           0x1f000000  one value: UPLINK, MASQUERADED or SOURCE_ROUTE
     0x60001f00  flags           0x00ffe0ff  other programs' bits
 
-A conntrack mark is read only for connections with an address of weave. `weave.nft.rules.mark_boundary` has the chains that
-protect the packet mark from other programs, and other programs from the packet mark.
+A conntrack mark is read only for connections with an address of weave. `weave.nft.rules.mark_boundary` has the chains
+that protect the packet mark from other programs, and other programs from the packet mark.
 """
 
 from collections.abc import Mapping

@@ -60,7 +60,8 @@ YOU = "7e:01:02:03:04:05"
 EXPOSE = "weave:expose"
 FEATURE_ROUTES = {
     path.parent.name: import_module(".".join(path.relative_to(PROJECT).with_suffix("").parts)).api_operations
-    for path in sorted(PROJECT.glob("weave/features/**/routes.py"))
+    for package in ("features", "runtimes", "traffic")
+    for path in sorted(PROJECT.glob(f"weave/{package}/**/routes.py"))
 }
 
 

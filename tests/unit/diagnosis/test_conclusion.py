@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.unit.diagnosis.builders import step
-from tests.unit.diagnosis.paths import (
+from tests.unit.diagnosis.probed_paths import (
     C3,
     DENIAL,
     DROP,

@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.diagnosis.lan_client import from_client
 from tests.unit.diagnosis.message_rendering import english
-from tests.unit.diagnosis.paths import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
+from tests.unit.diagnosis.probed_paths import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
 from weave.api.diagnosis.severity import OK, default_severity, severity_of

@@ -17,7 +17,7 @@ from tests.unit.api.fake import report
 from tests.unit.diagnosis.builders import step
 from tests.unit.diagnosis.lan_client import CLIENT, UPLINK, chain, from_client
 from tests.unit.diagnosis.nft_rules import ACCEPT, DROP, match, port, source
-from tests.unit.diagnosis.paths import OPEN, SHUT, codes_of, path, sent, shown_probes
+from tests.unit.diagnosis.probed_paths import OPEN, SHUT, codes_of, path, sent, shown_probes
 from tests.unit.diagnosis.trace_inputs import KERNEL, found, network
 from weave.api import codes
 from weave.api.diagnosis.findings import FindingType

@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.diagnosis import test_host, test_mesh, test_packets, test_trace_steps
 from tests.unit.diagnosis.message_rendering import english
-from tests.unit.diagnosis.paths import OPEN, SHUT, path, sent, verdict_of
+from tests.unit.diagnosis.probed_paths import OPEN, SHUT, path, sent, verdict_of
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding, FindingType
 from weave.api.diagnosis.severity import default_severity, severity_of

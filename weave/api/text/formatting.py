@@ -1,8 +1,7 @@
 """Format tables, lists of names, ports, sizes and durations as text."""
 
 import re
-from collections.abc import Collection, Iterable, Sequence
-from difflib import get_close_matches
+from collections.abc import Collection, Sequence
 
 from weave.model.durations import SECONDS_BY_UNIT
 
@@ -57,9 +56,3 @@ def format_age(seconds: float) -> str:
 def format_rtt(rtt_ms: float, digits: int) -> str:
     """Format a round-trip time with this many significant digits, and without an exponent: `330 ms`."""
     return f"{float(f'{rtt_ms:.{digits}g}'):g} ms"
-
-
-def suggest_similar_name(argument: str, known: Iterable[str]) -> str:
-    """Return `; did you mean ...?` if a mistyped word resembles a known word, otherwise an empty string."""
-    close = get_close_matches(argument, list(known), n=1)
-    return f"; did you mean `{close[0]}`?" if close else ""

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import click
 
-from weave.api.text.formatting import align_columns, suggest_similar_name
+from weave.api.text.formatting import align_columns
+from weave.api.text.suggestions import suggest_similar_name
 from weave.api.traffic.sites import ProxyType
 from weave.cli.common import GroupWithSuggestions
 from weave.deployer.compose import monitor, moves, preconditions, restrictions

@@ -9,7 +9,7 @@ import click
 from weave.api import codes
 from weave.api.diagnosis.check import CheckReport, parse_finding, pluralise
 from weave.api.diagnosis.findings import Finding, Qualifier
-from weave.api.text.formatting import suggest_similar_name
+from weave.api.text.suggestions import suggest_similar_name
 from weave.api.traffic.sites import NO_PROXY, BackendState, SiteBackendReport, SitesReport, normalise_host_name
 from weave.cli.common import router_client
 from weave.cli.diagnosis.trace import request_path_diagnosis

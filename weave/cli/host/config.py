@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from weave.api.client import Client, Unreachable
-from weave.api.text.formatting import suggest_similar_name
+from weave.api.text.suggestions import suggest_similar_name
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.cli.host.install import root_option
 from weave.config.options import argparse_actions_by_option

@@ -16,7 +16,7 @@ from weave.api.monitoring.workloads import (
 )
 from weave.api.text.completion import endpoint_names, is_known_endpoint
 from weave.api.text.flows import render_flows
-from weave.api.text.formatting import suggest_similar_name
+from weave.api.text.suggestions import suggest_similar_name
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, with_output_options
 from weave.cli.watch import watch_page

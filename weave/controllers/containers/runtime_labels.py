@@ -49,7 +49,7 @@ DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[obje
 
 
 def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
-    """Return the labels of an attachment, including those that stay on its host (`weave.model.containers.withheld_labels`)."""
+    """Return the labels of an attachment, including those that stay on its host (`withheld_labels`)."""
     traefik = {key: labels[key] for key in sorted(traefik_keys(labels)) if is_label_value(labels[key])}
     if len(traefik) > MAX_TRAEFIK_LABELS:
         labels, traefik = {**labels, LABELS_UNKNOWN: "true"}, {}

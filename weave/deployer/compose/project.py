@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from weave.api.text.formatting import suggest_similar_name
+from weave.api.text.suggestions import suggest_similar_name
 from weave.errors import LocalError
 
 Model = Mapping[str, Any]

@@ -1,8 +1,8 @@
 """Keep the neighbour queues of held foreign interfaces empty while their ports are released.
 
-While a port is held (`weave.nft.rules.foreign_ports`), the policy does not know the interface's IPs, and ARP fails. The host
-accepts packets for these IPs and queues them, so the release would deliver them without a verdict. A resolved neighbour
-entry sends the queue into the hold, which drops it, and no further packet is queued.
+While a port is held (`weave.nft.rules.foreign_ports`), the policy does not know the interface's IPs, and ARP fails. The
+host accepts packets for these IPs and queues them, so the release would deliver them without a verdict. A resolved
+neighbour entry sends the queue into the hold, which drops it, and no further packet is queued.
 """
 
 import errno

@@ -1,7 +1,7 @@
 """Find and release the held bridge ports of containers that are not on the weave network, without the router.
 
-Otherwise a stopped router would cut off every new Docker and Podman container (`weave.nft.rules.foreign_ports`). No container
-can join the weave network without the router, so a network namespace without a weave interface is final.
+Otherwise a stopped router would cut off every new Docker and Podman container (`weave.nft.rules.foreign_ports`). No
+container can join the weave network without the router, so a network namespace without a weave interface is final.
 """
 
 from collections.abc import Sequence

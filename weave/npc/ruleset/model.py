@@ -286,7 +286,7 @@ class PolicyRuleset:
     dns_denied_sets: Mapping[str, PolicySet] = field(default_factory=dict)
     """The sets of that table with the IPs whose egress policies allow no DNS (`dns_access`)."""
     holds_new_ports: bool = False
-    """New ports of Docker's and Podman's bridges are blocked until they are identified (`weave.nft.rules.foreign_ports`)."""
+    """New ports of Docker's and Podman's bridges are blocked until they are identified (`foreign_ports`)."""
     snat_source_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """For each family, the host IPs that may stand for an unknown client (`snat_clients`)."""
     ingress_restricted_ports: frozenset[str] = frozenset()

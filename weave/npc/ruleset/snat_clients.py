@@ -1,7 +1,7 @@
 """The rules that treat a connection which another host has SNATed as that of an unknown client. No I/O.
 
-The other host marks each packet of the client (`weave.nft.rules.snat_marker`). A conntrack mark extends the verdict to the
-replies. The marker counts only in packets from a host IP, so a container cannot shed its identity with it.
+The other host marks each packet of the client (`weave.nft.rules.snat_marker`). A conntrack mark extends the verdict to
+the replies. The marker counts only in packets from a host IP, so a container cannot shed its identity with it.
 """
 
 from collections.abc import Iterator

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from tests.unit.diagnosis.builders import check_report
-from tests.unit.diagnosis.paths import DROP, OPEN, SHUT, path
+from tests.unit.diagnosis.probed_paths import DROP, OPEN, SHUT, path
 from weave.api import codes
 from weave.api.diagnosis.findings import Breakdown
 from weave.cli.diagnosis.check_page import render_page

@@ -6,7 +6,7 @@ import pytest
 
 FREE_ALL_BUT_THE_LAST_BUFFER = """
 import gc
-from weave.system import heap
+from weave.system.daemon import heap
 
 def resident_kib():
     with open("/proc/self/status") as status:
@@ -20,8 +20,8 @@ gc.collect()
 print(before - resident_kib())
 """
 PRINT_ANNOTATIONS = """
-from weave.api import http1
-from weave.system import heap
+from weave.api.http import http1
+from weave.system.daemon import heap
 
 def foreign(size: int): ...
 

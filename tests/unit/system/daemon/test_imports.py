@@ -31,7 +31,7 @@ __import__(sys.argv[1])
 )
 def test_a_replaced_package_cannot_be_imported_from(tmp_path, module, replaced, is_refused):
     for name in ("weave/__init__.py", "weave/errors.py", "weave/ticks.py", "weave/system/daemon/imports.py"):
-        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(PROJECT / name, tmp_path / name)
     (tmp_path / "library").mkdir()
     for name in ("__init__.py", "early.py", "late.py"):

@@ -1,4 +1,4 @@
-"""Release the held bridge ports of containers that are not on the weave network (see `weave.nft.rules.foreign_ports`)."""
+"""Release the held bridge ports of containers that are not on the weave network (`weave.nft.rules.foreign_ports`)."""
 
 from collections.abc import Iterable
 

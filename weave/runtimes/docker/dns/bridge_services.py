@@ -1,4 +1,4 @@
-"""Track the IPs of Docker's bridge services (`weave.model.containers.bridge_services`) while a container has a policy label.
+"""Track the IPs of Docker's bridge services (`weave.model.containers`) while a container has a policy label.
 
 A runtime copy keeps the IPs while the router restarts, so that the labels keep allowing their connections.
 """
