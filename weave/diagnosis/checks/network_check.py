@@ -2,7 +2,7 @@
 
 operation  message   keys
 host       request   "s": true to ask only for the findings about settings, without probes; "p": true to run the
-                     workload probes too, and to get the notes about what was not tested; "v": see `FINDINGS_FORMAT`
+                     workload probes too, and to get the notes about what was not tested
            response  "g": findings; "i", "m", "r": settings (see `trace.messages`)
 container  request   "n": the name of a container that is not on the weave network; "i": instead, the ids of attached
                      containers
@@ -73,8 +73,6 @@ SUSPECTS_S = 5.0
 STOP_S = 2.0
 """How long a runtime may still list a container as running after that container has left its networks."""
 MAX_CONTAINER_IDS = 64
-FINDINGS_FORMAT = 2
-"""The "v" of a host request. Without it, a 3.1.0 router responds with findings that have no codes."""
 
 
 HostCheck = Callable[[RouterStatus], Awaitable[list[Finding]]]
@@ -161,7 +159,7 @@ class NetworkChecker:
             with trio.move_on_after(SUSPECTS_S), suppress(WeaveError):  # the symptoms are reported without a cause
                 if peer.is_local:
                     return await self._check_settings(status)
-                body = await self._rpc.call(peer.name, {"o": "host", "v": FINDINGS_FORMAT, "s": True})
+                body = await self._rpc.call(peer.name, {"o": "host", "s": True})
                 return decode_findings(body, peer.nickname)
             return []
 
@@ -369,7 +367,7 @@ class NetworkChecker:
         async with trio.open_nursery() as nursery:
             with trio.fail_after(TIMEOUT_S) as scope:
                 nursery.start_soon(extend_deadline)
-                body = await self._rpc.call(peer, {"o": "host", "v": FINDINGS_FORMAT, "p": probes_workloads})
+                body = await self._rpc.call(peer, {"o": "host", "p": probes_workloads})
             nursery.cancel_scope.cancel()
         return HostCheckResponse(decode_findings(body, host), decode_host_settings(body))
 

@@ -181,12 +181,10 @@ class _SurveyBuilder:
                 self._add_fault(error.subject, error)
 
     def _add_warnings(self) -> None:
-        """Report a stopped Docker, which hides all crashes, and the crashes that a 3.1.0 router calls warnings."""
+        """Report a stopped Docker, which hides all crashes."""
         for warning in self._evaluation.warnings:
             subject = warning.subject
-            is_crash = warning.has_code(codes.CONTAINER_NOT_RUNNING) and warning.container is not None
-            is_outage = warning.has_code(codes.RUNTIME_UNRESPONSIVE) or (is_crash and not warning.explained_by)
-            if is_outage and subject.peer not in self._absences:
+            if warning.has_code(codes.RUNTIME_UNRESPONSIVE) and subject.peer not in self._absences:
                 self._add_fault(subject, warning, is_warning=True)
             elif subject.scope is Scope.WORKLOAD and _may_still_fail(warning):
                 self._survey.failing.add(subject)

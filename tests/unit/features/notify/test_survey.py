@@ -149,10 +149,6 @@ def test_a_lost_host_hides_only_its_symptoms() -> None:
     assert subjects(survey(SITE_DOWN, Sites=SITES, Endpoints=RUNNING)) == [DATABASE]
 
 
-def test_a_crash_that_an_older_router_calls_a_warning_is_reported() -> None:
-    assert subjects(survey(crash("home2").qualified(Qualifier.UNCONFIRMED))) == [DATABASE]
-
-
 def test_a_warning_and_a_drained_host_are_no_faults() -> None:
     assert not survey(FULL_DISK.qualified(Qualifier.DEGRADED), lost=P3, absences={P3: Absence(is_removed=False)}).faults
 
