@@ -99,7 +99,7 @@ HELM = Flavour("helm", release=LAST_RELEASE)
 HELM_OPERATIONS = Flavour("helm operations", release=LAST_RELEASE, config=ClusterConfig(nodes=NODES[:2]))
 """Starts with the chart of the last release, and then changes one value after the other."""
 UPGRADE = Flavour("upgrade", release=LAST_RELEASE)
-"""Starts with the open mesh of the last release's manifest."""
+"""Starts with the last release's manifest."""
 PACKAGED = Flavour("packaged", config=ClusterConfig(nodes=NODES[:2]))
 """Runs the image and the chart that `make release` wrote."""
 MIGRATION = Flavour("migration", config=ClusterConfig(nodes=NODES[:2], pod_ranges=("10.200.0.0/16",)), is_captured=True)

@@ -1,9 +1,7 @@
 """The list of `--members-file`: the peers that a router without a password admits. No I/O.
 
 On Kubernetes, `weave.kube.node.member_sync` writes the file from the cluster's Node objects.
-
-A member is identified by its public keys. A router of weave 3.1 publishes no keys. Such a member is identified by its
-peer name, which is only a 46-bit hash of its key, so it must also connect from an address of its node.
+A member is identified by its public keys, because its peer name is only a 46-bit hash of them.
 """
 
 import json
@@ -12,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from weave.errors import RemoteError
-from weave.model.addresses import IPAddress, ip_address, is_address
+from weave.model.addresses import ip_address, is_address
 from weave.model.names import PeerName, is_peer_name
 from weave.schema import Key, Record, list_of, text
 
@@ -29,7 +27,7 @@ class Member:
     node: str
     peer: PeerName
     public_key: str
-    """The result of `format_public_key`; empty if the router has published no key."""
+    """The result of `format_public_key`."""
     addresses: tuple[str, ...]
 
 
@@ -44,26 +42,12 @@ class MemberList:
     def __init__(self, members: Iterable[Member] = ()) -> None:
         self.members = tuple(members)
         self.addresses = frozenset(ip_address(address) for member in self.members for address in member.addresses)
-        self._members_by_peer: dict[PeerName, list[Member]] = {}
-        for member in self.members:
-            self._members_by_peer.setdefault(member.peer, []).append(member)
-        self.peers = frozenset(self._members_by_peer)
-
-    def admits_connection(self, peer: PeerName, identity: bytes, address: IPAddress) -> bool:
-        """Return whether a peer that has proved its `identity` in a handshake from `address` is a member."""
-        return any(
-            member.public_key == format_public_key(identity)
-            if member.public_key
-            else address in map(ip_address, member.addresses)
-            for member in self._members_by_peer.get(peer, ())
-        )
+        self.peers = frozenset(member.peer for member in self.members)
+        self._keys = frozenset((member.peer, member.public_key) for member in self.members)
 
     def has_peer(self, peer: PeerName, identity: bytes | None) -> bool:
-        """Return whether a peer that is known from gossip is a member. Its `identity` may still be unknown."""
-        return any(
-            not identity or member.public_key in ("", format_public_key(identity))
-            for member in self._members_by_peer.get(peer, ())
-        )
+        """Return whether a peer is a member. The `identity` of a peer that is known from gossip may be unknown."""
+        return (peer, format_public_key(identity)) in self._keys if identity else peer in self.peers
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Admit only the peers of `--members-file`, and evict a peer when it leaves that list.
 
 A missing or invalid file admits no peer. The refusal is retryable, because a new node may connect before it is listed.
-A router of weave 3.1 admits any machine and relays its gossip, so the data plane also ignores non-members
+Another node may still relay the gossip of a removed peer, so the data plane also ignores non-members
 (`MultiClusterMeshView`).
 """
 
@@ -25,7 +25,7 @@ from weave.system.text_files import StatSignature, read_file, stat_signature
 log = logging.getLogger("weave.mesh")
 
 MEMBERS_ONLY = "members-only"
-"""The feature of a peer that admits only members."""
+"""The feature of a peer that admits only members. Routers of 4.0.0 report a member that lacks it."""
 POLL_S = 3.0
 """The interval at which the file is checked for changes. Each handshake also checks it."""
 
@@ -72,7 +72,7 @@ class MemberAdmission:
         if self._members is not self._applied_members:
             self._reconciler.trigger()
         identity = peer.hello.identity
-        is_member = self._members.admits_connection(identity.name, identity.encode(), peer.address)
+        is_member = self._members.has_peer(identity.name, identity.encode())
         return None if is_member else RefusalReason.NOT_A_MEMBER
 
     def _reload(self) -> None:
@@ -107,11 +107,7 @@ class MemberAdmission:
         if self._read_error:
             return [codes.MEMBERS_FILE_UNREADABLE.finding(THIS_HOST, path=self._path, reason=self._read_error)]
         peers = [peer for peer in self._linked.peers() if peer.features]
-        does_any_encrypt = any(ENCRYPTS_FOR_MEMBERS in peer.features for peer in peers)
-        findings = []
-        for peer in peers:
-            if MEMBERS_ONLY not in peer.features:
-                findings.append(codes.ROUTER_ADMITS_ANY_MACHINE.finding(peer.nickname, host=peer.nickname))
-            elif does_any_encrypt and ENCRYPTS_FOR_MEMBERS not in peer.features:
-                findings.append(codes.ROUTER_DOES_NOT_ENCRYPT.finding(peer.nickname, host=peer.nickname))
-        return findings
+        plain = [peer for peer in peers if ENCRYPTS_FOR_MEMBERS not in peer.features]
+        if len(plain) == len(peers):
+            return []
+        return [codes.ROUTER_DOES_NOT_ENCRYPT.finding(peer.nickname, host=peer.nickname) for peer in plain]

@@ -114,7 +114,6 @@ class AuthenticatedPeer:
     """The pre-shared key that the peer has proved."""
     is_inter_cluster_dial: bool
     """Whether the inter-cluster mesh has dialled the peer."""
-    address: IPAddress
 
 
 def _remote_peer(hello: Hello) -> RemotePeer:
@@ -585,7 +584,7 @@ class MeshService:
             initiator=initiator,
             ephemeral=secrets.token_bytes(32),
             authorize=lambda hello, psk: self._authorize(
-                AuthenticatedPeer(hello, psk, dials_inter_cluster, remote), target, is_join_request=psk in tokens
+                AuthenticatedPeer(hello, psk, dials_inter_cluster), target, is_join_request=psk in tokens
             ),
         )
 

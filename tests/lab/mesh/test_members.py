@@ -2,20 +2,19 @@
 
 import signal
 from collections.abc import Mapping
-from contextlib import ExitStack, chdir
+from contextlib import chdir
 from itertools import combinations
 from pathlib import Path
 
 import pytest
 
 from tests.lab.members import stop_and_identify
-from tests.lab.pings import INTERVAL_S, pinging
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import weave_release
 from tests.lab.stock import encrypted_link_mode
 from tests.lab.traffic import talking
 from tests.lab.world import LAB, World, fresh, sleeve_only
 from tests.scripts import read_script
-from weave.api.members import Member, encode_members
+from weave.api.members import encode_members
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN
 from weave.kube.node.files import write_file
 from weave.lab import probes
@@ -56,46 +55,32 @@ def assert_encrypted(net: World, ips: Mapping[str, str], mode: str) -> None:
 
 @pytest.mark.compat
 @pytest.mark.parametrize("is_blocked", [False, True], ids=["open-ports", "blocked-tunnels"])
-def test_a_rollout_closes_and_encrypts_an_open_mesh(is_blocked: bool, tmp_path: Path) -> None:
-    release, file = weave_release(LAST_RELEASE, tmp_path), tmp_path / "members.json"
+def test_members_stay_closed_and_encrypted_in_a_rollout(is_blocked: bool, tmp_path: Path) -> None:
+    release, file = weave_release("8376374", tmp_path), tmp_path / "members.json"
+    mode = MODE_SLEEVE if is_blocked else encrypted_link_mode()
     with (sleeve_only if is_blocked else fresh)("members") as net:
         with chdir(release):  # `python -m` imports from the working directory first
             net.lab.up(4, options=("--no-password",))
             net.connected(*NODES, GUEST)
             ips = {name: net.container(host, name) for host, name in zip((*NODES, GUEST), "abcg", strict=True)}
-        net.until(lambda: [net.reaches(name, ips["a"]) for name in "bcg"], all, "the open mesh does not work")
-        assert count_forged_frames(net) > 0, "the forged frames do not even reach an open router"
-        members = {
-            host: Member(host, net.report(host)["Router"]["Name"], "", (str(underlay_address(number)),))
-            for number, host in enumerate(NODES, 1)
-        }
+            net.until(lambda: [net.reaches(name, ips["a"]) for name in "bcg"], all, "the open mesh does not work")
+            assert count_forged_frames(net) > 0, "the forged frames do not even reach an open router"
+            write_file(file, encode_members(stop_and_identify(net.lab, host) for host in NODES), 0o600)
+            for host in NODES:
+                net.lab.start(host, options=(f"--members-file={file}",))
+        net.connected(*NODES)
         with talking(net, "b", "c"):
-            with ExitStack() as stack:
-                series = [
-                    stack.enter_context(pinging(net.lab, client, ips[server])) for client, server in ("ab", "bc", "ca")
-                ]
+            for source in (Path.cwd(), release):
                 for host in NODES:
-                    members[host] = stop_and_identify(net.lab, host)
-                    write_file(file, encode_members(members.values()), 0o600)
-                    net.lab.start(host, options=(f"--members-file={file}",))
+                    net.lab.kill(host, signal.SIGTERM)
+                    with chdir(source):
+                        net.lab.start(host, options=(f"--members-file={file}",))
                     net.connected(*NODES)
                     wait_for_refusal(net, host, GUEST)
-                    if host == "h1":
-                        assert not net.reaches("g", ips["a"]), "the guest reaches a closed node"
-                        check = net.lab.execute("h1", "weave", "check", timeout=120)
-                        assert check.returncode == 1
-                        assert all(f"router of {old} lets any machine join" in check.stdout for old in ("h2", "h3"))
-                assert_encrypted(net, ips, MODE_SLEEVE if is_blocked else encrypted_link_mode())
-            print("longest gaps:", *(f"{pings.longest_outage_s:.2f} s" for pings in series))
-            assert all(pings.lost * INTERVAL_S <= 1 for pings in series)
-            assert "any machine" not in findings(net, "h1")
-            assert not any(net.reaches("g", ips[name]) for name in "abc")
-            for host in NODES:
-                net.lab.kill(host, signal.SIGTERM)
-                with chdir(release):
-                    net.lab.start(host, options=("--no-password",))
-                net.connected(*NODES)
-                net.until(lambda: [net.reaches(name, ips["a"]) for name in "bc"], all, "the rollback breaks a link")
+                    net.until(lambda: [net.reaches(name, ips["a"]) for name in "bc"], all, "a restart breaks a link")
+                    assert not any("any machine" in findings(net, node) for node in NODES)
+                assert_encrypted(net, ips, mode)
+                assert not any(net.reaches("g", ips[name]) for name in "abc")
         assert not [host for host in NODES if "Traceback" in net.log(host)]
 
 

@@ -229,15 +229,9 @@ async def test_a_missing_members_file(tmp_path: Path) -> None:
     assert_replayed("members-file-unreadable", BROKEN, member_findings(tmp_path / "members.json"))
 
 
-@pytest.mark.parametrize(
-    ("code", "verdict", "features"),
-    [case("router-admits-any-machine", BROKEN, "encrypted"), case("router-does-not-encrypt", WARNING, MEMBERS_ONLY)],
-)
-async def test_a_member_with_weaker_protection(
-    code: str, verdict: Severity, features: Sequence[str], tmp_path: Path
-) -> None:
+async def test_a_member_that_does_not_encrypt(tmp_path: Path) -> None:
     (tmp_path / "members.json").write_bytes(encode_members([]))
-    assert_replayed(code, verdict, member_findings(tmp_path / "members.json", *features))
+    assert_replayed("router-does-not-encrypt", WARNING, member_findings(tmp_path / "members.json", MEMBERS_ONLY))
 
 
 async def test_a_service_label_without_a_port() -> None:

@@ -3,36 +3,30 @@
 import pytest
 
 from tests.unit.api.fake import ME, YOU
-from tests.unit.kube.scene import RANGE, Scene
+from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import until
 from weave.api.members import Member
 from weave.kube import limits
 from weave.kube.node.member_sync import list_members, load_members
 from weave.kube.node.nodes import IDENTITY_ANNOTATION, read_node
-from weave.kube.node.record.membership import add_member, create_record
 from weave.kube.node.record.state_file import MEMBERS_FILE, save_identity
 
 KEY = "A" * 171 + "="
 
 
 @pytest.mark.parametrize(
-    ("annotation", "recorded", "earlier", "expected"),
+    ("annotation", "earlier", "expected"),
     [
-        pytest.param(f"{ME} {KEY}", ME, None, (ME, KEY), id="current router"),
-        pytest.param(f"{ME} {KEY}", None, None, (ME, KEY), id="lost record"),
-        pytest.param("", ME, None, (ME, ""), id="weave 3.1"),
-        pytest.param("", None, (ME, ""), (ME, ""), id="weave 3.1 and a lost record"),
-        pytest.param("", ME, (ME, KEY), (ME, KEY), id="recreated Node"),
-        pytest.param(f"{ME} {KEY}", YOU, (ME, KEY), (YOU, ""), id="new identity after a rollback"),
-        pytest.param(f"{YOU} {KEY}", YOU, (ME, "old"), (YOU, KEY), id="new identity"),
-        pytest.param("", None, None, None, id="no router"),
-        pytest.param(f"{ME} short", None, None, None, id="invalid annotation"),
+        pytest.param(f"{ME} {KEY}", None, (ME, KEY), id="current router"),
+        pytest.param("", (ME, KEY), (ME, KEY), id="recreated Node"),
+        pytest.param(f"{YOU} {KEY}", (ME, "old"), (YOU, KEY), id="new identity"),
+        pytest.param("", None, None, id="no router"),
+        pytest.param(f"{ME} short", None, None, id="invalid annotation"),
     ],
 )
-def test_the_member_of_a_node(annotation, recorded, earlier, expected):
+def test_the_member_of_a_node(annotation, earlier, expected):
     node = read_node({"metadata": {"name": "n1", "annotations": {IDENTITY_ANNOTATION: annotation}}})
-    record = recorded and add_member(create_record("b", RANGE), recorded, "n1")
-    members = list_members({"n1": node}, record, {"n1": Member("n1", *earlier, ())} if earlier else {})
+    members = list_members({"n1": node}, {"n1": Member("n1", *earlier, ())} if earlier else {})
     assert members == ({"n1": Member("n1", *expected, ())} if expected else {})
 
 
@@ -41,11 +35,12 @@ async def test_the_agent_publishes_its_key_and_follows_the_nodes(tmp_path, monke
     monkeypatch.setattr(limits, "MEMBERS_DEBOUNCE_S", 0.0)
     monkeypatch.setattr(limits, "DELETED_NODE_GRACE_S", 0.2)
     scene = Scene(tmp_path)
+    scene.cluster.nodes["n2"]["metadata"]["annotations"] = {IDENTITY_ANNOTATION: f"{YOU} {KEY}"}
     save_identity(tmp_path, f"{ME} {KEY}")
     (tmp_path / MEMBERS_FILE).write_text("corrupt")
     local = Member("n1", ME, KEY, ("192.0.2.1",))
     async with scene.playing():
-        await until(lambda: load_members(tmp_path) == {"n1": local, "n2": Member("n2", YOU, "", ("192.0.2.2",))})
+        await until(lambda: load_members(tmp_path) == {"n1": local, "n2": Member("n2", YOU, KEY, ("192.0.2.2",))})
         scene.cluster.delete_node("n1")
         scene.cluster.add_node("n1", "192.0.2.1")
         await until(lambda: "annotations" in scene.cluster.nodes["n1"]["metadata"])

@@ -71,12 +71,6 @@ MEMBERS_FILE_UNREADABLE = Failure(
     "the router admits no peer, because it cannot read {path}: {reason}",
     remedy="check the log of the container `agent`, which writes that file while the API server is reachable",
 )
-ROUTER_ADMITS_ANY_MACHINE = Failure(
-    "router-admits-any-machine",
-    "mesh",
-    "the router of {host} lets any machine join the mesh, and its links are not encrypted",
-    remedy="upgrade weave on {host}; if a rollout has stopped, `kubectl rollout status` shows why",
-)
 ROUTER_DOES_NOT_ENCRYPT = Risk(
     "router-does-not-encrypt",
     "mesh",

@@ -7,6 +7,7 @@ cluster that loses its Secret still admits only its nodes.
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -19,31 +20,25 @@ from weave.kube.informer import Informer
 from weave.kube.node.files import read_file, write_if_changed
 from weave.kube.node.nodes import IDENTITY_ANNOTATION, NodeView
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.record.membership import ClusterMembershipRecord
-from weave.kube.node.record.registry import ClusterRecordStore
 from weave.kube.node.record.state_file import MEMBERS_FILE, load_identity
 from weave.kube.resource import NODES
 from weave.model.names import PeerName, is_peer_name
 from weave.system.reconciler import Reconciler
 
 
-def list_members(
-    nodes: Mapping[str, NodeView], record: ClusterMembershipRecord | None, previous: Mapping[str, Member]
-) -> dict[str, Member]:
+def list_members(nodes: Mapping[str, NodeView], previous: Mapping[str, Member]) -> dict[str, Member]:
     """Return the member of each node whose router is known, by node name.
 
-    The cluster record has the current peer name, because a router of weave 3.1 writes no annotation. `previous` fills
-    the gaps that a recreated Node or a lost record leaves.
+    `previous` fills the gap that a recreated Node leaves until its agent has annotated it.
     """
-    recorded = {} if record is None else {member.node: peer for peer, member in record.members.items()}
     members = {}
     for name, node in nodes.items():
-        published_peer, _, published_key = node.identity.partition(" ")
-        earlier = previous.get(name, Member(name, PeerName(""), "", ()))
-        peer = recorded.get(name) or published_peer or earlier.peer
-        key = {earlier.peer: earlier.public_key, published_peer: published_key}.get(peer, "")
+        peer, _, key = node.identity.partition(" ")
+        addresses = node.all_addresses[:MAX_NODE_ADDRESSES]
         if is_peer_name(peer):
-            members[name] = Member(name, PeerName(peer), key, node.all_addresses[:MAX_NODE_ADDRESSES])
+            members[name] = Member(name, PeerName(peer), key, addresses)
+        elif name in previous:
+            members[name] = replace(previous[name], addresses=addresses)
     return members
 
 
@@ -77,7 +72,6 @@ class MemberSync:
         self._options = options
         self._client = client
         self._nodes = nodes
-        self._record: ClusterMembershipRecord | None = None
         self._evict_at_by_node: dict[str, float] = {}
         self.reconciler = Reconciler(
             "members",
@@ -93,20 +87,11 @@ class MemberSync:
             return
         try:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                if self._needs_record():
-                    self._record = (await ClusterRecordStore(self._client, self._options.namespace).read()).record
                 await publish_identity(
                     self._client, self._options.state_dir, self._nodes.snapshot().get(self._options.node)
                 )
         finally:  # a failed request must not delay an eviction
             self._write_members()
-
-    def _needs_record(self) -> bool:
-        """Return whether the annotations and the cached record leave the key of a router unknown."""
-        nodes = self._nodes.snapshot()
-        with_key = {name for name, member in list_members(nodes, self._record, {}).items() if member.public_key}
-        with_router = {name for name, node in nodes.items() if node.runs_weave or node.identity}
-        return self._record is None or not with_router <= with_key
 
     def _write_members(self) -> None:
         now = trio.current_time()
@@ -116,7 +101,7 @@ class MemberSync:
             name: self._evict_at_by_node.get(name, now + limits.DELETED_NODE_GRACE_S)
             for name in previous.keys() - nodes.keys()
         }
-        members = list_members(nodes, self._record, previous)
+        members = list_members(nodes, previous)
         for name, evict_at in self._evict_at_by_node.items():
             if now < evict_at:
                 members[name] = previous[name]

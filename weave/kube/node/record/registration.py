@@ -138,7 +138,7 @@ class NodeRegistration:
                         extra=fields(reason=self._options.pod_range_conflict_error),
                     )
                 state_dir = self._options.state_dir
-                save_members(state_dir, list_members(nodes, stored.record, load_members(state_dir)))
+                save_members(state_dir, list_members(nodes, load_members(state_dir)))
                 await publish_identity(self._client, state_dir, nodes.get(self._options.node))
                 save_membership(
                     state_dir, SavedMembership(self._peer_name, seed, self._options.ipam_range, stored.record.record_id)

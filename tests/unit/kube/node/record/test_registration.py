@@ -57,7 +57,7 @@ async def test_nodes_that_start_together_and_one_that_comes_later_get_one_divisi
     published = {name: node["metadata"]["annotations"][IDENTITY_ANNOTATION] for name, node in cluster.nodes.items()}
     members = load_members(tmp_path / "n3")
     assert all(f"{members[name].peer} {members[name].public_key}" == published[name] for name in ("n1", "n2"))
-    assert published["n3"].startswith(members["n3"].peer)
+    assert published["n3"].startswith(load_membership(tmp_path / "n3").peer_name)
 
 
 @pytest.mark.slow
