@@ -30,10 +30,13 @@ from weave.deployer.compose.state import (
     format_record,
     parse_record,
 )
+from weave.deployer.compose.updates import Method, Update
 from weave.errors import EnvironmentFailure
 
 IMAGES = {"store": {"/data"}, "store2": {"/other"}}
 """The volumes that images declare. The image `crash` exits with 1, `job` with 0, and `absent` cannot be pulled."""
+SITE = {"labels": {"weave.site": "shop.example.com 80"}, "networks": {"default": None}}
+"""The keys of a service that the router replaces."""
 
 
 class Killed(BaseException):
@@ -52,7 +55,8 @@ def service(*mounts: str, image: str = "app", **keys: object) -> Model:
 def build_release(services: Mapping[str, Model]) -> Release:
     mounts = [mount for definition in services.values() for mount in definition["volumes"]]
     volumes = {mount["source"]: {"name": mount["source"]} for mount in mounts if mount["type"] == "volume"}
-    return parse_release({"services": dict(services), "volumes": volumes}, {})
+    networks = {key: {"name": key} for definition in services.values() for key in definition.get("networks", ())}
+    return parse_release({"services": dict(services), "volumes": volumes, "networks": networks}, {})
 
 
 def hash_service(definition: Model) -> str:
@@ -113,8 +117,8 @@ class MemoryHost:
     def read_state(self, desired: Release, *, runs_check: bool = False) -> HostState:
         self.first_check = self.check() if runs_check else None
         peers = [{"Name": name} for name in self.world.hosts]
-        report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": None}
-        state = HostState(report | {"Endpoints": []}, "/srv/shop")
+        report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": {"Entries": []}}
+        state = HostState(report | {"Endpoints": [], "Replacements": [], "PermanentIPs": {}}, "/srv/shop")
         record = parse_record(json.loads(self.record), self.name, replace(state, releases=self.releases))
         sources = [
             state.resolve(mount.source) for name in desired.services for mount in desired.mounts_of(name).values()
@@ -169,9 +173,9 @@ class MemoryHost:
         self.images |= dict.fromkeys((version, arguments[0]), image)
         return ""
 
-    def write_record(self, record: Record, state: HostState, kept: Collection[str] | None = None) -> None:
+    def write_record(self, record: Record, kept: Collection[str] | None = None) -> None:
         self.world.tick()
-        self.record, self.last_started = json.dumps(format_record(record, state)), []
+        self.record, self.last_started = json.dumps(format_record(record)), []
         if kept is not None:
             self.releases = {number: stored for number, stored in self.releases.items() if f"releases/{number}" in kept}
 
@@ -198,6 +202,18 @@ class MemoryHost:
         for name in services:
             self._start_service(number, name, is_forced=name in recreated)
         self.last_started = list(self.containers.values())
+
+    def replace(self, number: int, name: str, _scale: int, update: Update) -> None:
+        """Replace a container as the router does: start-first keeps the old one if the new one fails."""
+        self.world.tick()
+        old = self.containers.get(name)
+        self._start_service(number, name, is_forced=old is not None and old.id in update.outdated)
+        has_failed = update.method is not Method.STOP_FIRST and not self.containers[name].is_working
+        if has_failed and update.method is Method.START_FIRST:
+            self.containers[name] = old
+        self.last_started = list(self.containers.values())
+        if has_failed:
+            raise EnvironmentFailure(f"{self.name}: cannot replace {name}: the new container has exited")
 
     def _start_service(self, number: int, name: str, *, is_forced: bool) -> None:
         release, old = self.releases[number], self.containers.get(name)

@@ -48,6 +48,7 @@ def build_report(states, own):
     router = {"Name": HOST, "Encryption": True, "Peers": peers}
     ipam = {"Range": "10.32.0.0/12", "Owners": []}
     rest = {"IPAM6": None, "DNS": None, "Links": [], "Endpoints": endpoints}
+    rest |= {"Replacements": [], "PermanentIPs": {}}
     return {"Version": own["version"], "Router": router, "IPAM": ipam, **rest}
 
 
@@ -67,6 +68,8 @@ def weave(states, own, *arguments):
             return {"Proxies": [{"Workload": name, "Type": "traefik"} for name in own.get("proxies", ())]}
         case ("sites", "proxy", command, "--", name):
             return update(proxies=[name] if command == "add" else [])
+        case ("replace", "--old", _):
+            return None
         case ("check", *_):
             if arguments != ("check", "--json"):
                 log(" ".join(("weave", *arguments)))

@@ -80,8 +80,8 @@ def start_by_hand(world: World, host: str, *services: str, data: str = f"{ADOPTE
 
 @pytest.fixture(autouse=True)
 def _shop(world: World) -> None:
-    world.add_host("home", "anna", version="3.1.0")
-    world.add_host("vps", version="3.1.0")
+    world.add_host("home", "anna", version="4.0.0")
+    world.add_host("vps", version="4.0.0")
     files = {".env": "DB_TOKEN='hush-$1'", "db.key": "hush-2", CONFIGURATION: "first", "data/.gitkeep": "stale"}
     for name, text in files.items():
         write(world.project / name, text)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from tests.unit.deployer.memory_hosts import Killed, MemoryWorld, service
+from tests.unit.deployer.memory_hosts import SITE, Killed, MemoryWorld, service
 from weave.deployer.compose.data_guard import compare_writable_files
 from weave.deployer.compose.health import Goal, Verdict, evaluate
 from weave.deployer.compose.release import Release
@@ -110,7 +110,7 @@ def test_a_record_of_3_1_0_guards_its_data_and_its_other_hosts(memory: MemoryWor
         with pytest.raises(LocalError, match=message):
             memory.up({"a": services})
     memory.up({"a": {"db": service("./d:/data")}})
-    assert json.loads(memory.hosts["a"].record)["services"] == {"db": {"/data": "/srv/shop/d"}}
+    assert json.loads(memory.hosts["a"].record)["record"]["registry"]["a"][1] == [["db", "/data", "./d", "started"]]
 
 
 @pytest.mark.parametrize("operations", range(5))
@@ -165,6 +165,14 @@ def test_a_failure_stops_at_the_first_host_and_restores_only_a_service_without_d
         assert ("a: logs web" in memory.events, memory.images_of("web")) == (True, images)
     memory.rollback("a", "b")
     assert memory.images_of("web") == ["app", "app"]
+
+
+def test_a_site_keeps_its_container_if_the_successor_fails(memory: MemoryWorld) -> None:
+    memory.up({"a": {"web": service(**SITE)}})
+    serving = memory.hosts["a"].containers["web"]
+    with pytest.raises(EnvironmentFailure, match="cannot replace web"):
+        memory.up({"a": {"web": service(image="crash", **SITE)}})
+    assert memory.hosts["a"].containers["web"] == serving
 
 
 def test_a_rollback_undoes_the_last_change_despite_repetitions(memory: MemoryWorld) -> None:

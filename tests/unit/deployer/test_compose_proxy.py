@@ -12,7 +12,7 @@ pytestmark = NEEDS_HOSTS
 
 @pytest.fixture(autouse=True)
 def _example(world: World) -> None:
-    world.add_host("vps", version="3.1.0")
+    world.add_host("vps", version="4.0.0")
     shutil.copy(PROJECT / "examples/proxy/compose.yaml", world.project)
 
 

@@ -18,7 +18,7 @@ DB = "image: db, labels: {weave.allow: web}"
     ],
 )
 def test_a_restriction_outside_weave_is_refused(world: World, service: str, network: str, reason: str) -> None:
-    world.add_host("vps", version="3.1.0")
+    world.add_host("vps", version="4.0.0")
     lines = ["name: shop", "x-weave: {hosts: {vps: [db]}}", f"services: {{db: {{{service}}}}}"]
     write(world.project / "compose.yaml", "\n".join([*lines, f"networks: {{default: {network}}}"]))
     assert reason in world.weave("compose", "up", stdin=PASSWORD, status=1)

@@ -82,13 +82,6 @@ def test_replicas_that_stop_first_are_drained() -> None:
     assert [update.method for update in updates] == [Method.DRAIN_FIRST] * 2
 
 
-def test_a_router_of_3_1_0_leaves_the_update_to_compose() -> None:
-    report = {key: value for key, value in REPORT.items() if key != "Replacements"}
-    (update,) = plan_updates(build_release(web=service(**SITE)), report=report)
-    assert update.method is Method.COMPOSE
-    assert "upgrade the router" in update.describe("web")
-
-
 @pytest.mark.parametrize("status", ["created", "running", "exited"])
 def test_the_remains_of_an_interrupted_update_are_removed(status: str) -> None:
     (update,) = plan_updates(build_release(web=service(**SITE)), replace(NEW, status=status), OLD)

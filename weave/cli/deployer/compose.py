@@ -15,13 +15,14 @@ from weave.cli.common import GroupWithSuggestions
 from weave.deployer.compose import monitor, moves, preconditions, restrictions
 from weave.deployer.compose.copies import Bundler
 from weave.deployer.compose.deployment import Deployment, States, Target, explain_unreachable
-from weave.deployer.compose.host import COMPOSE, ProjectHost
+from weave.deployer.compose.host import ProjectHost
 from weave.deployer.compose.host_file import LocalPath
 from weave.deployer.compose.images.builder import Builder, select_builders
 from weave.deployer.compose.local_registry import LocalRegistry
 from weave.deployer.compose.plan import Intent, select_rollback
 from weave.deployer.compose.project import Project, require_deployable, select_active
 from weave.deployer.compose.release import Release
+from weave.deployer.compose.scripts import load_script
 from weave.deployer.compose.source import Source, find_source
 from weave.deployer.ssh import connect
 from weave.errors import EnvironmentFailure, LocalError
@@ -244,7 +245,7 @@ def _pass_to_host(ctx: click.Context, arguments: Sequence[str]) -> None:
 
 def _run_on_host(project: Project, name: str, arguments: Sequence[str]) -> None:
     with connect([name], asks_for_password=not (sys.stdin.isatty() and sys.stdout.isatty())) as (host,):
-        raise click.exceptions.Exit(host.run_attached(COMPOSE, project.name, *arguments))
+        raise click.exceptions.Exit(host.run_attached(load_script("compose"), project.name, *arguments))
 
 
 def _require_services(project: Project, names: Collection[str]) -> None:

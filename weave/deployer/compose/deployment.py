@@ -312,7 +312,7 @@ class Deployment:
         located = places.locate(self._registry, self._observe(states, records))
         self._registry = places.revise(self._registry, _approve(moves.transfer_places(located, [move]), plan))
         for name in sorted(records, key=lambda name: name != move.origin):
-            self._hosts[name].write_record(replace(records[name], registry=self._registry), states[name])
+            self._hosts[name].write_record(replace(records[name], registry=self._registry))
         self._local.save(self._registry)
 
     def _bring_images(self, plan: Plan, images: ImagePlan, target: Target, states: States) -> tuple[Plan, ImagePlan]:
@@ -340,7 +340,7 @@ class Deployment:
         self._save_registry(located)
         records = {name: begin_record(plan, name, states[name], self._registry) for name in names}
         for name, record in records.items():
-            self._hosts[name].write_record(record, states[name])
+            self._hosts[name].write_record(record)
         return records
 
     def _observe(self, states: States, records: Mapping[str, Record]) -> dict[str, HostState]:
@@ -356,7 +356,7 @@ class Deployment:
     def _record_failure(self, states: States, records: Mapping[str, Record]) -> None:
         self._save_registry(places.locate(self._registry, self._observe(states, records)))
         for name, record in records.items():
-            self._hosts[name].write_record(replace(record, registry=self._registry), states[name])
+            self._hosts[name].write_record(replace(record, registry=self._registry))
 
     def _commit(self, plan: Plan, states: States, records: Mapping[str, Record]) -> None:
         after = self._observe(states, records)
@@ -367,7 +367,7 @@ class Deployment:
             state = after[name]
             retired = places.list_retired([*record.moved, *(place.source for place in located[name])], kept[name])
             committed = commit_record(plan, state, replace(record, registry=self._registry, moved=retired))
-            self._hosts[name].write_record(committed, state, _list_needed_files(plan.releases[name], committed, state))
+            self._hosts[name].write_record(committed, _list_needed_files(plan.releases[name], committed, state))
             releases = [] if plan.number is None else [plan.releases[name], state.get_release(committed.previous)]
             transfer.prune(self._hosts[name], pruning.list_unneeded(state, releases))
         checker = next((self._hosts[name] for name in records if plan.releases[name].active), None)

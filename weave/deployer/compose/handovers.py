@@ -30,7 +30,6 @@ def list_handovers(
         (state.record.arrivals.get(service, 0), host)
         for host, state in states.items()
         if service not in releases[host].services and (service in state.current.active or state.containers_of(service))
-        if "PermanentIPs" in state.report
     )
     if not origins:
         return

@@ -29,8 +29,8 @@ from weave.deployer.compose.host_file import list_file_uses
 from weave.deployer.compose.images.pins import canonicalize, parse_image
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release, as_path, is_path, parse_release
+from weave.deployer.compose.scripts import LOG_LINES, load_script
 from weave.deployer.compose.state import (
-    PLATFORM,
     Attributes,
     Container,
     HostState,
@@ -45,237 +45,13 @@ from weave.deployer.compose.storage import Disk
 from weave.deployer.compose.updates import Update
 from weave.deployer.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
-from weave.model.containers.deployments import LEASE_S, PROJECTS
 
-LOG_LINES = 20
 MAX_PATHS_PER_COMMAND = 250
 """ssh passes a command as one argument, which Linux limits to 128 KiB."""
 
-_FUNCTIONS = f"""
-name=$1; shift; link={PROJECTS}/$name; directory=$(readlink "$link") || directory=$link
-case $directory in /*) ;; *) directory={PROJECTS}/$directory ;; esac
-fail() {{ echo "$*" >&2; exit 1; }}
-section() {{ printf '\\0%s\\n' "$1"; }}
-list() {{ docker ps -a --filter "label=com.docker.compose.project=$name" \
-    --filter label=com.docker.compose.oneoff=False "$@"; }}
-containers() {{
-    for attempt in 1 2 3; do
-        ids=$(list -q); [ -n "$ids" ] || {{ echo []; return; }}
-        if rows=$(docker container inspect $ids); then printf %s "$rows"; return; fi
-    done; return 1
-}}
-compose() {{
-    file=$1; shift
-    COMPOSE_IGNORE_ORPHANS=1 docker compose --project-name "$name" --project-directory "$directory" \
-        --env-file /dev/null --file "$file" "$@"
-}}
-has_lease() {{ [ -e lease ] && [ $(($(date +%s) - $(stat -c %Y lease))) -lt {LEASE_S} ]; }}
-fingerprint() {{ cat data.json 2>/dev/null | sha256sum; }}
-"""
-"""Takes the project's name from the first argument. An adopted project's `.env` must not select files or profiles.
-
-Another deployment can remove a container between `docker ps` and `docker container inspect`.
-"""
-COMPOSE = f"""{_FUNCTIONS}
-[ -e "$directory/.weave/compose.json" ] || fail "$name is not deployed here; run: weave compose up"
-cd "$directory"; file=$directory/.weave/compose.json; unpinned=$(dirname "$(realpath "$file")")/unpinned.yaml
-[ "$1" != pull ] || [ ! -e "$unpinned" ] || file=$unpinned
-compose "$file" "$@"
-"""
-"""Runs Compose with the current release and the further arguments."""
-_LIST_CONTAINERS = f"""{_FUNCTIONS}
-section containers; containers; section now; date +%s.%N
-section data.json; cat "$directory/.weave/data.json" 2>/dev/null || :
-[ -z "$1" ] || [ "$(cat "$directory/.weave/lock")" != "$1" ] || touch -c "$directory/.weave/lease"
-"""
-_READ_STATE = f"""{_FUNCTIONS}
-find_directory() {{
-    used=$(list --format '{{{{.Label "com.docker.compose.project.working_dir"}}}}')
-    [ -z "$used" ] || [ -e "$link" ] || [ -L "$link" ] || directory=$(printf '%s\\n' "$used" | head -n 1)
-    [ -z "$used" ] || printf '%s\\n' "$used" | while IFS= read -r other; do
-        [ -d "$other" ] || fail "the containers were started in $other, which does not exist on this host"
-        [ "$other" -ef "$directory" ] || fail "the project has two directories, $other and $directory"
-    done
-    [ -d "$directory" ] || [ ! -L "$link" ] || fail "$link points to $directory, which does not exist"
-}}
-read_files() {{
-    if has_lease || ! flock -ns . true; then section lock; cat lock || :; fi
-    section fingerprint; fingerprint
-    for file in data.json ledger started.json releases/*/*.json; do
-        [ ! -e "$file" ] || {{ section "$file"; cat "$file"; }}
-    done
-    [ -L compose.json ] || [ ! -e compose.json ] || {{ section releases/0/compose.json; cat compose.json; }}
-    [ -d files ] || return 0
-    section digests; ls files
-    section owners; find files -exec stat -c '%u %g %a %n' {{}} + || :
-    section checksums; find files -type f -exec sha256sum {{}} + || :
-}}
-describe() {{
-    if [ -f "$1" ] && [ "$2" = file ]; then sha256sum < "$1" | cut -c-64
-    elif [ ! -e "$1" ]; then echo missing
-    elif [ -d "$1" ] && [ -z "$(ls -A "$1" | head -n 1)" ]; then echo empty
-    else echo filled; fi
-}}
-read_state() {{
-    docker compose version >&2; find_directory
-    section directory; printf %s "$directory"; section home; printf %s ~
-    section fingerprint; printf '' | sha256sum
-    [ ! -d "$directory/.weave" ] || {{ cd "$directory/.weave"; read_files; }}
-    section containers; containers; section now; date +%s.%N
-    section networks; docker network inspect $(docker network ls -q)
-    section api; docker version -f '{{{{.Server.APIVersion}}}}'
-    section volumes; docker volume ls -q
-    section platform; {PLATFORM}
-    section images; {{
-        [ ! -e "$directory/.weave/ledger" ] || cut -d ' ' -f 1 "$directory/.weave/ledger"
-        [ -z "$ids" ] || docker container inspect -f '{{{{.Image}}}}' $ids
-    }} | sort -u | xargs -r docker image inspect 2>/dev/null || :
-    for probe; do
-        section "probe $position"; position=$((position + 1)); kind=${{probe%%:*}}; source=${{probe#*:}}
-        case $kind:$source in
-        image:*) docker image inspect -- "$source" 2>/dev/null || : ;;
-        volume:*) if path=$(docker volume inspect -f '{{{{.Mountpoint}}}}' -- "${{source%%/*}}" 2>/dev/null)
-            then describe "$path${{source#"${{source%%/*}}"}}"; else echo missing; fi ;;
-        *:/*) describe "$source" "$kind" ;;
-        *:"~"*) describe "$(printf %s ~)${{source#?}}" "$kind" ;;
-        *) describe "$(realpath -ms "$directory/$source")" "$kind" ;;
-        esac
-    done
-}}
-position=0; runs_check=$1; shift
-output=$(mktemp -d); trap 'rm -r "$output"' EXIT
-weave report > "$output/report" & reporter=$!
-if [ -n "$runs_check" ] && [ -e "$directory/.weave/compose.json" ]; then weave check --json > "$output/check" & fi
-read_state "$@"; wait $reporter; wait
-cd "$output"; for file in *; do section "$file"; cat "$file"; done
-"""
-_LIST_RULES = """
-if command -v iptables-save >/dev/null; then iptables-save; fi
-if command -v nft >/dev/null; then nft --stateless --terse list ruleset; fi
-"""
-_LIST_FILES = """
-while [ $# -gt 0 ]; do
-    printf '\\0%s\\n' $#
-    if [ -d "$1" ]; then (cd "$1"; find . -name .weave -prune -o ! -type d -print | head -n "$2")
-    elif [ -e "$1" ]; then echo .; fi
-    shift 2
-done
-"""
-_VALIDATE = f'{_FUNCTIONS} directory=$1; compose - config --hash "*"'
-_LOCK = f"""{_FUNCTIONS}
-umask 022; mkdir -p {PROJECTS} "$1"; [ -e "$link" ] || ln -s "$1" "$link"
-cd -P "$1"; parent=$PWD; umask 077; mkdir -p .weave; cd -P .weave
-[ "$PWD" = "${{parent%/}}/.weave" ] && [ -O . ] || fail "$1/.weave is a link, or is not root's"
-chmod 700 .; exec 9<.
-flock -w 1 9 && ! has_lease && [ "$(fingerprint)" = "$3" ] || exit 0
-printf %s "$2" > lock; touch lease
-[ -L compose.json ] || [ ! -e compose.json ] || {{ mkdir -p releases/0; cp compose.json releases/0; }}
-echo locked
-"""
+_VALIDATE = load_script("project") + 'DIRECTORY=$1; compose - config --hash "*"'
 _UNLOCK = 'cd "$1/.weave"; [ "$(cat lock)" != "$2" ] || rm -f lease'
-_DETACH = """
-cd -P "$1/.weave"; [ -O . ]; input=$(mktemp -p .); output=$(mktemp -p .)
-exec 4>"$input" 5<"$input" 6>"$output" 7<"$output"; rm "$input" "$output"
-cat >&4; [ "$(stat -Lc %s /proc/self/fd/5)" = "$2" ]; script=$3; shift 3
-status=0; setsid sh -ec "$script" sh "$@" <&5 >&6 2>&6 || status=$?
-cat <&7; exit $status
-"""
-"""Stores the input, and runs a script only if the input is complete. The script writes to no pipe that can break."""
-_BEGIN_STEP = f"""{_FUNCTIONS}
-exec 9<.; flock -w {LEASE_S} 9 && [ "$(cat lock)" = "$1" ] || fail "$(cat lock) has taken over the lock"
-shift; trap 'touch -c "$directory/.weave/lease"' EXIT
-remove() {{
-    [ $# -gt 0 ] || return 0
-    hooks=$(cat); printf %s "$hooks" | compose - stop -- "$@"; printf %s "$hooks" | compose - rm --force -- "$@"
-}}
-"""
-_UPLOAD = """
-umask 077; rm -rf upload; mkdir -p files releases upload/files upload/release; tar -xpf - -C upload
-for copy in upload/files/*; do [ ! -e "$copy" ] || [ -e "${copy#upload/}" ] || mv "$copy" files/; done
-rm -rf "releases/$1"; mv upload/release "releases/$1"; rm -r upload
-"""
-_REMOVE = """
-is_last=$1; drained=$2; shift 2
-echo $drained | xargs -r -n 1 -P 0 weave replace --old; remove "$@"
-[ -z "$is_last" ] || docker network prune --force --filter "label=com.docker.compose.project=$name" >/dev/null
-"""
 _STOP = 'compose - stop -- "$@"'
-_START = """
-file=$directory/.weave/releases/$1/compose.json; updated=$2; recreated=$3; removed=$4; jobs=$5; has_new_network=$6
-kept=$7; shift 7; remove $removed
-while [ $# -gt 0 ]; do
-    if [ -e "$1" ]; then
-        [ "$(sha256sum < "$1" | cut -c-64)" = "$3" ] || fail "$1 has changed during the deployment"
-        cat "files/$2" > "$1"
-    else mkdir -p "${1%/*}"; cp -p "files/$2" "$1"; fi
-    shift 3
-done
-up() { compose "$file" up --detach --no-deps --pull missing "$@" </dev/null; }
-start() { up "$@" || { [ -n "$has_new_network" ] && up "$@"; }; }
-status=0
-[ -z "$updated" ] || start -- $updated || status=$?
-[ -z "$kept" ] || [ $status != 0 ] || start --no-recreate -- $kept || status=$?
-[ -z "$recreated" ] || [ $status != 0 ] || start --force-recreate -- $recreated || status=$?
-(umask 077; containers > started.new; mv started.new started.json)
-[ $status = 0 ] || exit $status
-for job in $jobs; do
-    for id in $(list -q --filter "label=com.docker.compose.service=$job"); do docker wait "$id" >/dev/null; done
-done
-"""
-"""The router recreates a new network, and Compose can fail with "network not found" during that moment.
-
-A service's name has no space and no wildcard. A file is written in place, so it keeps its owner, mode and mounts.
-"""
-_REPLACE = f"""
-file=$directory/.weave/releases/$1/compose.json; service=$2; scale=$3; method=$4; monitor=$5; keeps_names=$6
-surplus=$7; outdated=$8
-ids() {{ list -q --no-trunc --filter "label=com.docker.compose.service=$service" "$@"; }}
-name_of() {{ docker container inspect --format '{{{{.Name}}}}' "$1" | cut -c2-; }}
-up() {{ compose "$file" up --no-deps --pull missing "$@" -- "$service" </dev/null; }}
-start() {{ up --detach --no-recreate --scale "$service=$(ids | wc -l)"; }}
-matches() {{ matched=$(ids "$@") || exit; [ -n "$matched" ]; }}
-exists() {{ matches --filter "id=$1"; }}
-is_running() {{ matches --filter "id=$1" --filter status=running; }}
-drain() {{ [ "$method" = stop-first ] || ! is_running "$1" || weave replace --old "$1"; }}
-discard() {{ docker stop "$1" >/dev/null; docker rm "$1" >/dev/null; }}
-create() {{
-    before=$(ids); up --no-start "$@" || up --no-start "$@"
-    new=$(ids | grep -vxF "${{before:-none}}") || fail "Compose has created no container"
-}}
-add() {{ create --no-recreate --scale "$service=$(($(ids | wc -l) + 1))"; }}
-switch() {{
-    weave replace --detach --new "$new" "$@" && start && error=$(weave replace --new "$new" "$@" 2>&1) && return
-    docker logs --tail {LOG_LINES} "$new" 2>&1 | sed "s/^/$service | /"
-    if [ "$method" = start-first ] && is_running "$old"; then discard "$new"; fi
-    error=${{error#weave: }}; fail "${{error:-the new container does not start}}"
-}}
-start_first() {{ add; switch --old "$old" ${{monitor:+--monitor "$monitor"}}; monitor=; }}
-stop_first() {{
-    old_name=$(name_of "$old"); drain "$old"
-    if [ "$(ids | wc -l)" = 1 ]; then create --force-recreate --scale "$service=1"; else discard "$old"; add; fi
-    [ -z "$keeps_names" ] || [ "$(name_of "$new")" = "$old_name" ] || docker rename "$new" "$old_name"
-    if [ "$method" = stop-first ]; then start; else switch --after "$old"; fi
-}}
-trap '(umask 077; containers > started.new; mv started.new started.json); touch -c lease' EXIT
-for old in $surplus; do
-    if exists "$old"; then drain "$old"; discard "$old"; fi
-done
-for old in $outdated; do
-    exists "$old" || continue
-    if [ "$method" = start-first ]; then start_first; else stop_first; fi
-done
-while [ "$method" != stop-first ] && [ "$(ids | wc -l)" -lt "$scale" ]; do old=none; add; switch; done
-if [ -z "$outdated" ] || [ "$(ids | wc -l)" != "$scale" ]; then up --detach --no-recreate; fi
-"""
-"""Replaces one container after another. Versions of Compose disagree on which container they scale down, so the script
-removes containers by ID. A container's IP belongs to its name, which Compose derives from a counter.
-"""
-_WRITE_RECORD = """
-umask 077; cat > data.new; sync data.new; mv data.new data.json; rm -f started.json
-if [ -n "$1" ]; then ln -sfn "releases/$1/compose.json" compose.json; else rm -f compose.json; fi
-[ $# -gt 1 ] || exit 0
-for entry in releases/* files/*; do case " $2 " in *" $entry "*) ;; *) rm -rf -- "$entry" ;; esac; done
-"""
 _CHECK = "weave check --wait 1s --json"
 
 
@@ -295,7 +71,7 @@ class ProjectHost:
         """Read all that a plan needs with one command, including the images and the mounts of a release."""
         probes = sorted(set(_list_probes(desired)))
         arguments = (self._name, "1" * runs_check, *(f"{kind}:{source}" for kind, source in probes))
-        sections = self._read_sections("read the project's state", _READ_STATE, *arguments)
+        sections = self._read_sections("read the project's state", load_script("read_state"), *arguments)
         try:
             state = _parse_state(self.ssh.name, sections, probes)
             self.first_check = json.loads(sections.get("check", "").strip() or "null")
@@ -309,7 +85,7 @@ class ProjectHost:
     def list_containers(self) -> list[Container]:
         """Return the project's containers, except those of `docker compose run`. This also renews the lease."""
         step = "list the containers"
-        sections = self._read_sections(step, _LIST_CONTAINERS, self._name, self._owner)
+        sections = self._read_sections(step, load_script("list_containers"), self._name, self._owner)
         record = self.ssh.parse_json(step, sections["data.json"] or "{}").get("record", {})
         rows = self.ssh.parse_json(step, sections["containers"])
         return [
@@ -323,14 +99,16 @@ class ProjectHost:
 
     def read_firewall_rules(self) -> str:
         """Return the output of `iptables-save` and `nft list ruleset`."""
-        return self.ssh.read("read the firewall rules", _LIST_RULES)
+        return self.ssh.read("read the firewall rules", load_script("list_rules"))
 
     def list_files(self, limits: Mapping[str, int]) -> dict[str, set[str]]:
         """Return a limited number of the files of each path, in the form that the entries of a copy have."""
         files = {}
         for paths in batched(limits, MAX_PATHS_PER_COMMAND, strict=False):
             arguments = (argument for path in paths for argument in (path, str(limits[path])))
-            listings = self._read_sections("list the files that copies would hide", _LIST_FILES, *arguments)
+            listings = self._read_sections(
+                "list the files that copies would hide", load_script("list_files"), *arguments
+            )
             for path, listing in zip(paths, listings.values(), strict=True):
                 files[path] = {file.removeprefix(".") for file in listing.splitlines()}
         return files
@@ -349,7 +127,9 @@ class ProjectHost:
     def lock(self, owner: str, state: HostState) -> bool:
         """Take the lock, unless another deployment has it, or has changed the record since `state`."""
         self._owner = owner
-        return bool(self.ssh.read("take the lock", _LOCK, self._name, self._directory, owner, state.fingerprint))
+        return bool(
+            self.ssh.read("take the lock", load_script("lock"), self._name, self._directory, owner, state.fingerprint)
+        )
 
     def unlock(self) -> None:
         """Release the lock. A step that still runs keeps it until its end."""
@@ -357,7 +137,7 @@ class ProjectHost:
 
     def upload(self, number: int, archive: bytes) -> None:
         """Store a release and its new copies."""
-        self._perform(f"upload release {number}", _UPLOAD, str(number), stdin=archive)
+        self._perform(f"upload release {number}", load_script("upload"), str(number), stdin=archive)
 
     def create_network(self, arguments: Sequence[str]) -> None:
         """Run `docker network create`."""
@@ -389,7 +169,7 @@ class ProjectHost:
         )
         self._perform(
             f"start {', '.join(services)}" if services else "prepare an update",
-            _START,
+            load_script("start"),
             *arguments,
             stdin=_format_hooks(removed),
         )
@@ -398,7 +178,7 @@ class ProjectHost:
         """Replace the containers of a service with those of a release, one at a time."""
         options = (str(scale), update.method, str(update.monitor_s or ""), "1" * update.keeps_names)
         containers = (" ".join(update.surplus), " ".join(update.outdated))
-        self._perform(f"replace {service}", _REPLACE, str(number), service, *options, *containers)
+        self._perform(f"replace {service}", load_script("replace"), str(number), service, *options, *containers)
 
     def inherit_ips(self, container: Container, ips: Sequence[str]) -> None:
         """Add the IPs of a removed container. If an IP is in use, a repetition would fail too, so this only warns."""
@@ -411,7 +191,7 @@ class ProjectHost:
     def remove(self, services: Mapping[str, Model], drained: Collection[str], *, removes_networks: bool) -> None:
         """Drain some containers, and remove some services. The definitions supply the hooks and the order."""
         arguments = ("1" * removes_networks, " ".join(drained), *services)
-        self._perform(f"stop {', '.join(services)}", _REMOVE, *arguments, stdin=_format_hooks(services))
+        self._perform(f"stop {', '.join(services)}", load_script("remove"), *arguments, stdin=_format_hooks(services))
 
     def stop(self, services: Mapping[str, Model]) -> None:
         """Stop some services, and keep their containers."""
@@ -421,13 +201,15 @@ class ProjectHost:
         """Start the stopped containers of some services."""
         self._perform(f"start {', '.join(services)} again", 'docker start "$@"', *container_ids)
 
-    def write_record(self, record: Record, state: HostState, kept: Collection[str] | None = None) -> None:
+    def write_record(self, record: Record, kept: Collection[str] | None = None) -> None:
         """Replace the record. With `kept`, remove all other releases and copies."""
         step = "write the record"
         number = record.pending if record.current is None else record.current
         arguments = ("" if number is None else str(number), *(() if kept is None else (" ".join(kept),)))
-        text = json.dumps(format_record(record, state))
-        self.ssh.require_success(step, self._run_step(step, _WRITE_RECORD, *arguments, stdin=text.encode()))
+        text = json.dumps(format_record(record))
+        self.ssh.require_success(
+            step, self._run_step(step, load_script("write_record"), *arguments, stdin=text.encode())
+        )
 
     def check(self) -> CheckReport:
         """Run `weave check` once, after gossip has spread the new containers."""
@@ -444,7 +226,7 @@ class ProjectHost:
 
     def pipe(self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = ()) -> Generator[bytes]:
         """Run a step whose input or output is a stream, as `Host.pipe` does. It keeps the lock, but ends with ssh."""
-        script = f'cd -P "$1/.weave"; [ -O . ]; shift; {_BEGIN_STEP}{script}'
+        script = f'cd -P "$1/.weave"; [ -O . ]; shift; {load_script("step")}{script}'
         return self.ssh.pipe(step, script, self._directory, self._name, self._owner, *arguments, stdin=stdin)
 
     def _read_sections(self, step: str, script: str, *arguments: str) -> dict[str, str]:
@@ -459,10 +241,10 @@ class ProjectHost:
     def _run_step(
         self, step: str, script: str, *arguments: str, stdin: bytes = b"", is_announced: bool = False
     ) -> Result:
-        argv = (self._directory, str(len(stdin)), _BEGIN_STEP + script, self._name, self._owner, *arguments)
+        argv = (self._directory, str(len(stdin)), load_script("step") + script, self._name, self._owner, *arguments)
         if is_announced:
-            return self.ssh.attempt(step, _DETACH, *argv, stdin=stdin)
-        return self.ssh.run(step, _DETACH, *argv, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
+            return self.ssh.attempt(step, load_script("detach"), *argv, stdin=stdin)
+        return self.ssh.run(step, load_script("detach"), *argv, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
 
 
 def format_model(model: Model) -> str:
@@ -499,8 +281,14 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
 
     numbers = [match[1] for name in sections if (match := re.fullmatch(r"releases/(\d+)/compose\.json", name))]
     now = float(sections["now"])
+    report = load("report")
+    if "Replacements" not in report:
+        raise EnvironmentFailure(
+            f"{host}: the router (weave {report['Version']}) does not manage Docker's containers; "
+            "start it with Docker, or upgrade it with `weave provision`"
+        )
     state = HostState(
-        report=load("report"),
+        report=report,
         directory=sections["directory"].rstrip("/"),
         home=sections["home"],
         containers=[parse_container(row, now) for row in load("containers")],
@@ -545,7 +333,7 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
 
 def _find_running_replacement(state: HostState) -> str:
     """Describe a replacement that has outlasted its deployment, and so still locks the project."""
-    running = [row for row in state.report.get("Replacements", ()) if row["Phase"] != Phase.ENDED]
+    running = [row for row in state.report["Replacements"] if row["Phase"] != Phase.ENDED]
     ids = {container_id for row in running for container_id in (row["Old"], row["New"])}
     return next((f"the replacement of {row.name}" for row in state.containers if row.id in ids), "")
 

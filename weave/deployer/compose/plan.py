@@ -524,8 +524,7 @@ class _Planner:
         state = self._states[host]
         staying = [name for name in names if any(name in services for services in self._placement.values())]
         serving = [row.id for name in staying for row in state.containers_of(name) if row.is_working]
-        can_drain = "Replacements" in state.report
-        return Remove(host, tuple(names), drained=tuple(serving) if can_drain else ())
+        return Remove(host, tuple(names), drained=tuple(serving))
 
     def _await_dependencies(self, host: str, names: Sequence[str]) -> Iterator[Await]:
         goals: dict[str, dict[str, Goal]] = {}

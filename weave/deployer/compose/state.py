@@ -304,11 +304,6 @@ def parse_record(document: Model, host: str, state: HostState) -> Record:
     return Record(host, others | {host: HostPlaces(1, places)}, current, copied=document["copied"])
 
 
-def format_record(record: Record, state: HostState) -> dict[str, Any]:
-    """Return `data.json`. Its other keys keep the data guarded after a rollback of weave to 3.1.0."""
-    services: dict[str, dict[str, str]] = {}
-    for place in record.registry.get(record.host, HostPlaces(0, ())).places:
-        if place.source:
-            services.setdefault(place.service, {})[place.target] = state.resolve(place.source)
-    hosts = [host for host, entry in record.registry.items() if entry.places]
-    return {"record": asdict(record), "services": services, "hosts": hosts, "copied": record.copied}
+def format_record(record: Record) -> dict[str, Any]:
+    """Return `data.json`."""
+    return {"record": asdict(record)}

@@ -134,8 +134,7 @@ def can_inherit_ips(name: str, release: Release, state: HostState) -> bool:
     """Return whether the router can add the IPs of another container to the containers of a service."""
     networks = _list_networks(name, release)
     return (
-        "PermanentIPs" in state.report
-        and not _has_static_address(release.services[name])
+        not _has_static_address(release.services[name])
         and any(_is_weave(network, state) for network in networks)
         and all(_allows_secondary_addresses(network, state) for network in networks)
     )
@@ -176,8 +175,6 @@ def _is_replaced_by_router(name: str, release: Release, state: HostState) -> boo
 def _list_reasons_for_compose(name: str, release: Release, state: HostState) -> Iterator[str]:
     """Yield why the router cannot take part, or why Compose cannot replace a single container."""
     service = release.services[name]
-    if "Replacements" not in state.report:
-        yield "the host's router is too old to drain it; upgrade the router"
     if "network_mode" in service or not any(_is_weave(row, state) for row in _list_networks(name, release)):
         yield "it has no weave network of its own"
     if len(state.containers_of(name)) > 1 and "pre_stop" in service:

@@ -14,65 +14,15 @@ from weave.deployer.compose.host import ProjectHost
 from weave.deployer.compose.images.archive import Archive, count_common_layers
 from weave.deployer.compose.images.builder import Builder
 from weave.deployer.compose.images.resolver import Adopt, Build, ImagePlan, ImageStep, Pull, Send, Tag
+from weave.deployer.compose.scripts import load_script
 from weave.deployer.compose.state import LedgerEntry
 from weave.deployer.ssh import Result
 from weave.errors import EnvironmentFailure
 from weave.system.progress import show_progress
 
-_FUNCTIONS = """
-id_of() { docker image inspect -f '{{.Id}}' -- "$1"; }
-list_known() { { docker image ls -aq --no-trunc; id_of "$1" 2>/dev/null || :; } > known; }
-is_brought() { ! grep -qxF "$1" known || grep -qsE "^$1 [^ ]+ (fetched|sent)" ledger; }
-append() { grep -qsxF "$*" ledger || echo "$*" >> ledger; }
-record() { id=$(id_of "$1"); if is_brought "$id"; then append "$id" "$1" fetched; fi; }
-pin() { append "$@"; docker tag "$1" "$2"; }
-"""
-"""`known` has the host's images before a step. The containerd store may not list an image with a reused layer."""
-_PULL = f'{_FUNCTIONS} list_known "$1"; docker pull --quiet ${{2:+"--platform=$2"}} -- "$1"; record "$1"'
-_TAG = f'{_FUNCTIONS} pin "$1" "$2" pinned'
-_LIST_LAYERS = f"""{_FUNCTIONS} list_known "$1"
-docker image ls -q | sort -u | xargs -r docker image inspect -f '{{{{json .RootFS.Layers}}}}' 2>/dev/null || :
-[ ! -e ledger ] || while read -r id reference origin layers; do
-    [ -z "$layers" ] || ! id_of "$id" >/dev/null 2>&1 || echo "$layers"
-done < ledger
-"""
-"""The ledger has the layers of sent images, which Docker may hide. An incomplete list costs only time."""
-_LOAD = f"""{_FUNCTIONS}
-reject() {{ echo "rejected: $1"; exit 0; }}
-loaded=$(docker load --quiet 2>&1) || reject "$loaded"
-id=$(echo "$loaded" | sed -n 's/^Loaded image ID: //p' | tail -n 1); [ -n "$id" ] || reject "$loaded"
-created=$(docker create --pull never --platform "$2" --network none --entrypoint none "$id" 2>&1) || reject "$created"
-docker rm --volumes "$(echo "$created" | grep -xE '[0-9a-f]{{64}}')" >/dev/null
-if is_brought "$id"; then pin "$id" "$1" sent "$3"; else pin "$id" "$1" pinned "$3"; fi
-"""
-"""Prints only why Docker rejects an archive, so that the caller can distinguish that from an interruption.
-
-The containerd store can report success although a layer is missing. Creating a container detects that.
-"""
-_BEFORE_BUILD = f'{_FUNCTIONS} list_known "$1"'
-_DURING_BUILD = f'{_FUNCTIONS} cat; record "$1"'
-_PRUNE = f"""{_FUNCTIONS}
-detach() {{
-    other=$(docker image ls --format '{{{{.Repository}}}}:{{{{.Tag}}}}' | grep -vF -e '<none>' -e "$1" | head -n 1)
-    [ -n "$other" ] && docker tag "$other" "$1" && docker rmi "$1"
-}}
-is_untagged() {{ [ "$(docker image inspect -f '{{{{len .RepoTags}}}}' "$1" 2>/dev/null)" = 0 ]; }}
-prune() {{
-    [ -z "$3" ] || [ -z "$(docker ps -aq --filter "ancestor=$1" 2>/dev/null)" ] || return 1
-    if [ "$(id_of "$2" 2>/dev/null)" = "$1" ]; then
-        if [ -n "$3" ]; then docker rmi -- "$2"; else detach "$2"; fi || return 1
-    fi
-    [ -z "$3" ] || ! is_untagged "$1" || docker rmi "$1"
-}}
-while [ $# -gt 0 ]; do
-    if prune "$@" >/dev/null; then {{ grep -vF "$1 $2 " ledger || :; }} > ledger.new; mv ledger.new ledger; fi
-    shift 3
-done
-"""
-"""Removing an image's last tag deletes the image, so `detach` first moves the tag to another image.
-
-An entry stays for the next deployment if a container uses its image, or if Docker refuses.
-"""
+_TAG = load_script("images/ledger") + 'pin "$1" "$2" pinned'
+_BEFORE_BUILD = load_script("images/ledger") + 'list_known "$1"'
+_DURING_BUILD = load_script("images/ledger") + 'cat; record "$1"'
 
 
 def describe(plan: ImagePlan, host: str) -> Iterator[str]:
@@ -114,14 +64,14 @@ def prune(host: ProjectHost, entries: Sequence[LedgerEntry]) -> None:
     """Remove the references of `list_unneeded`, and report what Docker refuses."""
     if entries:
         arguments = (*(entry.id, entry.reference, "1" * entry.is_brought) for entry in entries)
-        host.ssh.say(host.run_step("remove old images", _PRUNE, *arguments))
+        host.ssh.say(host.run_step("remove old images", load_script("images/prune"), *arguments))
 
 
 def _pull(host: ProjectHost, step: Pull) -> None:
     description = f"pull {step.reference}"
     try:
         with show_progress(f"{step.host}: {description}"):
-            host.run_step(description, _PULL, step.reference, step.platform)
+            host.run_step(description, load_script("images/pull"), step.reference, step.platform)
     except EnvironmentFailure as exc:
         if "@" not in step.reference:
             raise
@@ -139,7 +89,7 @@ def _build(host: ProjectHost, step: Build, builder: Builder) -> None:
 
 
 def _send(host: ProjectHost, step: Send, archive: Archive) -> None:
-    rows = host.run_step("list the layers", _LIST_LAYERS, step.pin.name).splitlines()
+    rows = host.run_step("list the layers", load_script("images/list_layers"), step.pin.name).splitlines()
     common = count_common_layers(step.image.layers, (json.loads(row) for row in rows if row.startswith("[")))
     rejection = _load(host, step, archive, common)
     if rejection and common:
@@ -162,6 +112,6 @@ def _load(host: ProjectHost, step: Send, archive: Archive, omitted_layers: int) 
     name, layers = step.pin.name, len(step.image.layers)
     arguments = (step.pin.tag, step.platform, json.dumps(step.image.layers))
     with show_progress(f"{step.host}: send {name}"):
-        rejection = b"".join(host.pipe(f"load {name}", _LOAD, *arguments, stdin=count_bytes()))
+        rejection = b"".join(host.pipe(f"load {name}", load_script("images/load"), *arguments, stdin=count_bytes()))
     host.ssh.say(f"sent {layers - omitted_layers} of {layers} layers of {name} ({format_size(size_bytes)})")
     return rejection.decode(errors="replace")

@@ -1,0 +1,75 @@
+# PROJECT RUNS_CHECK KIND:SOURCE...: print all that a plan needs, in sections.
+# shellcheck disable=SC2046,SC2086  # IDs have no spaces
+. ./project.sh
+
+find_directory() {
+    used=$(list --format '{{.Label "com.docker.compose.project.working_dir"}}')
+    [ -z "$used" ] || [ -e "$LINK" ] || [ -L "$LINK" ] || DIRECTORY=$(printf '%s\n' "$used" | head -n 1)
+    [ -z "$used" ] || printf '%s\n' "$used" | while IFS= read -r other; do
+        [ -d "$other" ] || fail "the containers were started in $other, which does not exist on this host"
+        # shellcheck disable=SC3013  # dash and BusyBox have -ef
+        [ "$other" -ef "$DIRECTORY" ] || fail "the project has two directories, $other and $DIRECTORY"
+    done
+    [ -d "$DIRECTORY" ] || [ ! -L "$LINK" ] || fail "$LINK points to $DIRECTORY, which does not exist"
+}
+
+read_files() {
+    if has_lease || ! flock -ns . true; then section lock; cat lock || :; fi
+    section fingerprint; fingerprint
+    for file in data.json ledger started.json releases/*/*.json; do
+        [ ! -e "$file" ] || { section "$file"; cat "$file"; }
+    done
+    [ -L compose.json ] || [ ! -e compose.json ] || { section releases/0/compose.json; cat compose.json; }
+    [ -d files ] || return 0
+    section digests; ls files
+    section owners; find files -exec stat -c '%u %g %a %n' {} + || :
+    section checksums; find files -type f -exec sha256sum {} + || :
+}
+
+describe() {
+    if [ -f "$1" ] && [ "$2" = file ]; then sha256sum < "$1" | cut -c-64
+    elif [ ! -e "$1" ]; then echo missing
+    elif [ -d "$1" ] && [ -z "$(find -H "$1" -mindepth 1 -maxdepth 1 | head -n 1)" ]; then echo empty
+    else echo filled; fi
+}
+
+probe() {
+    kind=${1%%:*}; source=${1#*:}
+    case $1 in
+    image:*) docker image inspect -- "$source" 2>/dev/null || : ;;
+    volume:*)
+        if path=$(docker volume inspect -f '{{.Mountpoint}}' -- "${source%%/*}" 2>/dev/null)
+        then describe "$path${source#"${source%%/*}"}" "$kind"; else echo missing; fi ;;
+    "$kind":/*) describe "$source" "$kind" ;;
+    "$kind":"~"*) describe "$(printf %s ~)${source#?}" "$kind" ;;
+    *) describe "$(realpath -ms "$DIRECTORY/$source")" "$kind" ;;
+    esac
+}
+
+read_state() {
+    docker compose version >&2; find_directory
+    section directory; printf %s "$DIRECTORY"
+    section home; printf %s ~
+    section fingerprint; printf '' | sha256sum
+    [ ! -d "$DIRECTORY/.weave" ] || { cd "$DIRECTORY/.weave"; read_files; }
+    section containers; containers
+    section now; date +%s.%N
+    section networks; docker network inspect $(docker network ls -q)
+    section api; docker version -f '{{.Server.APIVersion}}'
+    section volumes; docker volume ls -q
+    section platform; docker version -f '{{.Server.Os}}/{{.Server.Arch}}'
+    section images; {
+        [ ! -e "$DIRECTORY/.weave/ledger" ] || cut -d ' ' -f 1 "$DIRECTORY/.weave/ledger"
+        [ -z "$ids" ] || docker container inspect -f '{{.Image}}' $ids
+    } | sort -u | xargs -r docker image inspect 2>/dev/null || :
+    position=0
+    for argument; do section "probe $position"; probe "$argument"; position=$((position + 1)); done
+}
+
+runs_check=$1; shift
+output=$(mktemp -d); trap 'rm -r "$output"' EXIT
+weave report > "$output/report" & reporter=$!
+if [ -n "$runs_check" ] && [ -e "$DIRECTORY/.weave/compose.json" ]; then weave check --json > "$output/check" & fi
+read_state "$@"; wait $reporter; wait
+cd "$output"
+for file in *; do section "$file"; cat "$file"; done
