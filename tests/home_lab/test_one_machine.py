@@ -145,7 +145,7 @@ class TestUnderTraffic:
         upgrade = f"weave provision {' '.join(HOSTS)}"
         sleeves = list_on_all_hosts(lab, LIST_SLEEVES)
         with losing_nothing(lab, traffic):
-            assert lab.operate(upgrade).count("upgrade weave 3.1.0") == len(HOSTS)
+            assert lab.operate(upgrade).count("upgrade weave 4.0.0") == len(HOSTS)
         assert list_on_all_hosts(lab, LIST_SLEEVES) == sleeves
         routers = list_on_all_hosts(lab, "systemctl show --property=MainPID weave")
         assert lab.operate(upgrade).count("already") == len(HOSTS)
@@ -156,8 +156,8 @@ class TestUnderTraffic:
         with losing_nothing(lab, traffic):
             for host in lab.hosts.values():
                 host.succeed(ROLL_BACK)
-                assert host.succeed("weave report -f Version").startswith("3.1.0")
-            assert lab.operate(f"weave provision {' '.join(HOSTS)}").count("upgrade weave 3.1.0") == len(HOSTS)
+                assert host.succeed("weave report -f Version").startswith("4.0.0")
+            assert lab.operate(f"weave provision {' '.join(HOSTS)}").count("upgrade weave 4.0.0") == len(HOSTS)
 
     def test_the_rotation_loses_nothing_and_rewrites_the_password_files(self, lab: RemoteLab, traffic: Traffic) -> None:
         old = lab.hosts["vps"].succeed("weave password")

@@ -9,8 +9,8 @@ import pytest
 
 from tests.programs import UNPACKED
 
-LAST_RELEASE = "7845a60"
-"""The commit of weave 3.1.0. Every test of an upgrade or a rollback starts from it."""
+LAST_RELEASE = "8376374"
+"""The commit of weave 4.0.0. Every test of an upgrade or a rollback starts from it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,14 +13,15 @@ from weave.lab.names import SWITCH
 
 pytestmark = [*LAB, pytest.mark.needs("runc", "conmon", "dnsmasq")]
 RELEASE_WITHOUT_VERSION_OPTION = "8397dc9"
-"""Its routers are refused now, so the hosts are upgraded through the last release."""
+UPGRADES = ("7845a60", LAST_RELEASE)
+"""Each release refuses the routers before its predecessor, so the hosts are upgraded through 3.1.0 and 4.0.0."""
 
 
 def test_networks_without_a_version_option_keep_working(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("preview", "release"):
-        (tmp_path / name).mkdir()
-    release = weave_release(LAST_RELEASE, tmp_path / "release")
-    preview = weave_release(RELEASE_WITHOUT_VERSION_OPTION, tmp_path / "preview")
+    for commit in (RELEASE_WITHOUT_VERSION_OPTION, *UPGRADES):
+        (tmp_path / commit).mkdir()
+    preview = weave_release(RELEASE_WITHOUT_VERSION_OPTION, tmp_path / RELEASE_WITHOUT_VERSION_OPTION)
+    releases = [weave_release(commit, tmp_path / commit) for commit in UPGRADES]
     monkeypatch.chdir(preview)  # the lab runs `python -m weave.router`
     with empty_site("podman", "podman") as site:
         monkeypatch.undo()
@@ -41,7 +42,7 @@ def test_networks_without_a_version_option_keep_working(tmp_path: Path, monkeypa
 
         assert_reachability()
         address = web.address("blog_default")
-        for source in (release, Path.cwd()):
+        for source in (*releases, Path.cwd()):
             for host in site.runtimes:
                 site.net.lab.kill(host, signal.SIGTERM)
                 with chdir(source):

@@ -152,7 +152,8 @@ async def _load_tables(state: LoadedState, store: Store) -> None:
     for name in KEY_TABLES:
         state.tables[name] = [key.decode() for key in await store.read(name)]
     for name in previous_addresses.TABLES.values():
-        state.tables[name] = [previous_addresses.decode_addresses(row) for row in (await store.read(name)).values()]
+        rows = await store.read(name)
+        state.tables[name] = {key.decode(): previous_addresses.decode_addresses(row) for key, row in rows.items()}
     if record := await revocation.RECORDS.get(store, revocation.RECORD_KEY):
         state.password = record.secret.password
 

@@ -31,7 +31,7 @@ RANGES = ("10.32.0.0/12", "fd00:32::/64")
 JOINED_RANGES = ("10.48.0.0/13", "fd00:32:0:1::/64")
 JOINED_HOSTS = {("8397dc9", "h3"), ("66ec85b", "h3")}
 """These hosts are of another cluster than h1."""
-BACKUPS = {("3fd32a9", "h3"), ("80f6454", "h1"), ("80f6454", "h2")}
+BACKUPS = {("3fd32a9", "h3"), ("80f6454", "h1"), ("80f6454", "h2"), ("8376374", "h1"), ("8376374", "h2")}
 """These state files were copied without their side files."""
 LEARNED_FROM_PEERS = {("da07c15", "h2.ipam.txt"), ("7845a60", "h3.password.txt")}
 """These hosts were off during a change, so they printed what only the state files of their peers have."""
@@ -125,6 +125,13 @@ def test_identity(release: str, host: str) -> None:
     is_backup = (release, host) in BACKUPS
     assert printed == {peer.identity.public.name}
     assert peer.origin is (StateFileOrigin.RESTORED_OR_COPIED if is_backup else StateFileOrigin.PREVIOUS_START)
+
+
+@for_each("rows.txt")
+def test_inherited_ips(release: str, host: str, printed: str) -> None:
+    """Compare with the table and the container of each row."""
+    table, container = printed.split()
+    assert state_of(release, host).tables[table][container]
 
 
 @for_each("password.txt")
