@@ -111,28 +111,10 @@ refuse_old_router() {
         running=$previous
     fi
     case $running in
-        [0-2].* | 3.0.* | 3.1.0.dev* | 3.1.0rc*)
+        [0-3].*)
             fail "this host runs weave $running, which does not connect to this release; nothing was changed. Upgrade all" \
-                "hosts to 3.1.0 first; or stop all routers, install this release, and reboot" ;;
+                "hosts to 4.0.0 first; or stop all routers, install this release, and reboot" ;;
     esac
-}
-
-# refuse_open_router ARGUMENT...: a router that has run before starts only with a password, or with --no-password.
-refuse_open_router() {
-    case " $* " in *" --no-password "* | *" --password-file"* | *" --join"*) return ;; esac
-    if [ ! -e /etc/weave/weave.env ] || [ ! -e /etc/weave/started ] || [ -s /etc/weave/password ] ||
-        grep -Eq '^ *WEAVE_(PASSWORD=|OPTIONS=.*--(no-)?password)' /etc/weave/weave.env ||
-        [ "$($prefix/bin/weave report -f Router.Encryption </dev/null 2>/dev/null)" = true ]; then return; fi
-    fail "this router has no password, and would not start after the upgrade; nothing was changed. On each host, write the" \
-        "same password to /etc/weave/password (mode 600), and run \`weave config set --password-file /etc/weave/password\`;" \
-        "or keep the mesh open with \`weave config set --no-password\`"
-}
-
-list_upgrade_effects() {
-    case $previous in 3.1.*) ;; *) return ;; esac
-    if [ "$previous" = "$current" ]; then return; fi
-    PATH=$prefix/bin:$PATH $prefix/bin/python3 -P -m weave.cli.host.upgrade_effects </dev/null ||
-        echo "install.sh: cannot list the containers and sites that the upgrade restricts; read docs/upgrade.md" >&2
 }
 
 restart_outdated_services() {
@@ -207,13 +189,11 @@ main() {
     fetch SHA256SUMS
     previous=$(installed_version $prefix)
     refuse_old_router
-    refuse_open_router "$@"
     is_replaced=false was_configured=false
     if [ -e /etc/weave/weave.env ]; then was_configured=true; fi
     "install_$method"
     current=$(installed_version $prefix)
     if [ "${previous:-$current}" != "$current" ] && $was_configured; then WEAVE_INSTALL_SCRIPT=upgrade; fi
-    list_upgrade_effects
 
     # After `curl | sh`, standard input is this script, and a prompt for the token needs the terminal.
     if [ ! -f "$0" ] && (: </dev/tty) 2>/dev/null; then exec </dev/tty; fi

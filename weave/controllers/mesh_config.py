@@ -22,7 +22,6 @@ from weave.dns.records.entry import decode_name_entry
 from weave.ipam.encoding.entries import decode_entry
 from weave.ipam.retention import peers_to_retain
 from weave.mesh import channels
-from weave.mesh.compatibility import CLUSTER_CAPABILITIES, LINK_CAPABILITIES
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS
@@ -89,8 +88,6 @@ def build_mesh_core(
             addresses=tuple(str(address) for address in addresses),
             version=__version__,
             features={
-                **LINK_CAPABILITIES,
-                **({} if is_inter_cluster else CLUSTER_CAPABILITIES),
                 ENCRYPTED: bool(settings.passwords),
                 **({ENCRYPTS_FOR_MEMBERS: True} if settings.encrypts_for_members else {}),
                 CAN_SLEEVE: has_tap(),

@@ -13,7 +13,6 @@ import trio
 
 from weave.config.options import DEFAULT_CONTROL_PORT
 from weave.errors import LocalError, RemoteError
-from weave.mesh.compatibility import check_router_version
 from weave.mesh.dialing.dial_address import normalize_address, split_address
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, HandshakeResult, Hello
 from weave.mesh.handshake.hello import MAX_NICKNAME_CHARACTERS
@@ -102,8 +101,6 @@ async def _request_settings(
     errors: list[LocalError] = []
 
     def authorize(hello: Hello) -> RefusalReason | Refusal | None:
-        if (refusal := check_router_version(hello)) is not None:
-            return refusal
         try:
             return None if check is None else check(hello)
         except LocalError as exc:  # raised below, once the inviting router has received the refusal

@@ -21,7 +21,6 @@ from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.logs import RateLimit, fields
 from weave.mesh import limits
-from weave.mesh.compatibility import check_router_version
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.dial_address import host_of
 from weave.mesh.effects import (
@@ -599,8 +598,6 @@ class MeshService:
 
         A join request comes from the command line, so its hello names no channels and no network.
         """
-        if not is_join_request and (refusal := check_router_version(peer.hello)) is not None:
-            return refusal
         if (reason := self._refusal_reason(peer)) is not None:
             return reason
         identity = peer.hello.identity

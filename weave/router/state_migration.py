@@ -1,6 +1,6 @@
 """Rewrite the rows of earlier releases when the router opens the state file, so that each table has one format.
 
-The migration is idempotent, and runs at every start, because a restored backup can be of any release. 3.1.0 reads its
+The migration is idempotent, and runs at every start, because a restored backup can be of any release. 4.0.0 reads its
 result. It names tables and fields literally: they are those of the earlier releases, whatever the code calls them now.
 """
 

@@ -86,7 +86,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 		evp.update = copy_text;
 		evp.finish = accept_tag;
 		add_socket(path, SOCKET);
-		if (!open_slot(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, MIN_DATAGRAM, pktinfo, 0, true) ||
+		if (!open_slot(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, MIN_DATAGRAM, pktinfo, 0) ||
 		    !add_route(path, relay_header, name, NAME, SOCKET, name, NAME, pktinfo, PKTINFO))
 			abort();
 	}

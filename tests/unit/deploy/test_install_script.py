@@ -9,7 +9,7 @@ import pytest
 
 from tests.programs import MACHINE_PATH, PROJECT, SEARCH_PATH
 
-PACKAGE = "weave_3.1.0_arm64.deb"
+PACKAGE = "weave_4.0.0_arm64.deb"
 STAND_INS = {
     "id": "echo 0",
     "uname": 'case $1 in -s) echo Linux ;; *) echo "$MACHINE" ;; esac',
@@ -25,7 +25,7 @@ STAND_INS = {
 def release(tmp_path):
     directory = tmp_path / "a release"
     directory.mkdir()
-    names = ("weave_3.1.0_amd64.deb", PACKAGE)
+    names = ("weave_4.0.0_amd64.deb", PACKAGE)
     for name in names:
         (directory / name).write_text(name)
     sums = "".join(f"{hashlib.sha256(name.encode()).hexdigest()}  {name}\n" for name in names)
@@ -133,7 +133,7 @@ def install_archive(release, tmp_path):
         "bin/weave": "#!/bin/sh\nexit 1",
         "bin/pip": "",
         "pyvenv.cfg": "",
-        "lib/python3.11/site-packages/weave/__init__.py": '__version__ = "3.1.0"\n',
+        "lib/python3.11/site-packages/weave/__init__.py": '__version__ = "4.0.0"\n',
         "notes.txt": "the operator's",
     }
     write_files(tmp_path / "opt/weave", installed)
@@ -143,10 +143,10 @@ def install_archive(release, tmp_path):
         files = {
             "bin/python3": f"#!/bin/sh\n{python}",
             "bin/weave": '#!/bin/sh\n[ "$1" = install ]',
-            "lib/python3.15/site-packages/weave/__init__.py": '__version__ = "4.0.0"\n',
+            "lib/python3.15/site-packages/weave/__init__.py": '__version__ = "4.1.0"\n',
             "ssl/cert.pem": "",
         }
-        archive = release / "weave_4.0.0_aarch64.tar.gz"
+        archive = release / "weave_4.1.0_aarch64.tar.gz"
         if not archive.exists():
             write_files(tmp_path / "tree", files)
             with tarfile.open(archive, "w:gz") as packed:
@@ -180,7 +180,6 @@ def test_an_archive_whose_python_does_not_run_replaces_nothing(install_archive, 
 
 
 REPORT = 'if [ "$1" = report ]; then echo "$RUNNING"; test -n "$RUNNING"; exit; fi'
-EFFECTS = 'case $* in *upgrade_effects) echo "after the upgrade: db will be closed"; exit ;; esac'
 WORKING_APT = """echo "chatter of apt"
 case $* in *install*) mkdir -p "$SITE"; echo "__version__ = \\"$VERSION\\"" > "$SITE/__init__.py" ;; esac"""
 
@@ -194,7 +193,7 @@ def host(release, tmp_path):
     for name, body in {
         "apt-get": WORKING_APT,
         "systemctl": '[ "$1" != is-active ] || exit "${INACTIVE:-0}"; echo "systemctl $1"; test "$1" != "$FAILING"',
-        "usr/lib/weave/bin/python3": f'{EFFECTS}; echo "$DIFFERENCE"; test -z "$DIFFERENCE"',
+        "usr/lib/weave/bin/python3": 'echo "$DIFFERENCE"; test -z "$DIFFERENCE"',
         "usr/lib/weave/bin/weave": f'{REPORT}; echo "mode $WEAVE_INSTALL_SCRIPT"; touch {tmp_path}/etc/weave/weave.env',
     }.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
@@ -209,12 +208,12 @@ def host(release, tmp_path):
 
 
 def test_a_first_installation_hides_the_output_of_apt(host):
-    process = host("3.1.0")
+    process = host("4.0.0")
     assert (process.returncode, process.stderr) == (0, "")
     assert process.stdout.splitlines()[1:] == [
         "mode 1",
         "systemctl enable",
-        "weave 3.1.0 is running; try: weave status",
+        "weave 4.0.0 is running; try: weave status",
     ]
 
 
@@ -224,73 +223,46 @@ def test_the_output_of_a_failing_apt_is_shown(release):
 
 
 def test_an_upgrade_restarts_the_services_and_prints_both_versions(host):
-    host("3.1.0")
-    lines = host("4.0.0").stdout.splitlines()
-    assert lines[1:6] == [
-        "after the upgrade: db will be closed",
+    host("4.0.0")
+    lines = host("4.1.0").stdout.splitlines()
+    assert lines[1:5] == [
         "mode upgrade",
         "systemctl try-restart",
         "systemctl enable",
-        "replaced weave 3.1.0 with 4.0.0",
+        "replaced weave 4.0.0 with 4.1.0",
     ]
 
 
 def test_a_second_run_installs_and_restarts_nothing(host):
-    host("3.1.0")
-    assert host("3.1.0").stdout.splitlines()[:-1] == ["mode 1", "systemctl enable"]
+    host("4.0.0")
+    assert host("4.0.0").stdout.splitlines()[:-1] == ["mode 1", "systemctl enable"]
 
 
 def test_a_run_after_an_interrupted_upgrade_restarts_the_router(host):
-    host("3.1.0")
-    host("4.0.0", FAILING="try-restart")
-    output = host("4.0.0", DIFFERENCE="it had the version 3.1.0").stdout
-    assert "restarting the router, because it had the version 3.1.0\nsystemctl try-restart\n" in output
+    host("4.0.0")
+    host("4.1.0", FAILING="try-restart")
+    output = host("4.1.0", DIFFERENCE="it had the version 4.0.0").stdout
+    assert "restarting the router, because it had the version 4.0.0\nsystemctl try-restart\n" in output
 
 
 def test_an_upgrade_fails_if_the_router_does_not_restart(host):
-    host("3.1.0")
-    process = host("4.0.0", FAILING="try-restart")
-    assert (process.returncode, "4.0.0 is installed, but does not start" in process.stderr) == (1, True)
+    host("4.0.0")
+    process = host("4.1.0", FAILING="try-restart")
+    assert (process.returncode, "4.1.0 is installed, but does not start" in process.stderr) == (1, True)
 
 
 @pytest.mark.parametrize(
     ("installed", "variables", "is_refused"),
     [
-        ("3.0.0", {"RUNNING": "3.0.0"}, True),
-        ("3.1.0", {"RUNNING": "3.0.0rc3"}, True),
-        ("3.0.0", {}, True),
-        ("3.0.0", {"INACTIVE": "3"}, False),
-        ("3.1.0", {"RUNNING": "3.1.0+g7845a60ca804"}, False),
+        ("3.1.0", {"RUNNING": "3.1.0"}, True),
+        ("4.0.0", {"RUNNING": "3.1.0rc3"}, True),
+        ("3.1.0", {}, True),
+        ("3.1.0", {"INACTIVE": "3"}, False),
+        ("4.0.0", {"RUNNING": "4.0.0+g837637412a2b"}, False),
     ],
 )
-def test_a_running_router_older_than_3_1_is_not_upgraded(host, installed, variables, is_refused):
+def test_a_running_router_older_than_4_0_is_not_upgraded(host, installed, variables, is_refused):
     host(installed)
-    process = host("4.0.0", **variables)
-    assert (process.returncode, "Upgrade all hosts to 3.1.0 first" in process.stderr) == (is_refused, is_refused)
+    process = host("4.1.0", **variables)
+    assert (process.returncode, "Upgrade all hosts to 4.0.0 first" in process.stderr) == (is_refused, is_refused)
     assert ("installing" in process.stdout) != is_refused
-
-
-@pytest.mark.parametrize(
-    ("options", "password", "is_refused"),
-    [
-        ("WEAVE_OPTIONS=--mtu=1400", "", True),
-        ("#WEAVE_OPTIONS=--no-password", "", True),
-        ("WEAVE_OPTIONS=--no-password", "", False),
-        ("WEAVE_OPTIONS=--password-file=/secret", "", False),
-        ("WEAVE_OPTIONS=", "secret", False),
-    ],
-)
-def test_an_open_router_is_upgraded_only_with_no_password(host, tmp_path, options, password, is_refused):
-    host("3.1.0")
-    for name, text in (("weave.env", options), ("password", password), ("started", "")):
-        (tmp_path / "etc/weave" / name).write_text(text)
-    preinst = (PROJECT / "deploy/debian/preinst").read_text().replace("/etc/weave", f"{tmp_path}/etc/weave")
-    stand_ins = "weave() { echo false; }\n"
-    command = ["sh", "-c", stand_ins + preinst.replace("dpkg-divert", "true"), "preinst", "upgrade"]
-    for process in (
-        host("4.0.0", RUNNING="3.1.0"),
-        subprocess.run(command, capture_output=True, text=True, check=False),
-    ):
-        has_remedies = "set --password-file" in process.stderr and "set --no-password" in process.stderr
-        assert (process.returncode, has_remedies) == (is_refused, is_refused)
-        assert not (is_refused and process.stdout)

@@ -12,7 +12,7 @@ pytestmark = NEEDS_HOSTS
 RANGE = ("--ipalloc-range", "10.32.0.0/12")
 
 
-def write_release(world: World, version: str = "4.0.0") -> None:
+def write_release(world: World, version: str = "4.1.0") -> None:
     files = {
         "install.sh": f"#!/bin/sh\ncat > install <<'END'\n{PROGRAMS}END\nexec /usr/bin/python3 -IS install \"$@\"\n",
         f"weave_{version}_{os.uname().machine}.tar.gz": "archive",
@@ -24,18 +24,10 @@ def write_release(world: World, version: str = "4.0.0") -> None:
     write(world.project / "dist/SHA256SUMS", "".join(lines))
 
 
-def test_an_upgrade_from_3_1_first_lists_the_containers_that_it_closes(world: World) -> None:
-    write_release(world)
-    world.add_host("vps", version="3.1.0")
-    world.update("vps", containers=[{"Id": "1", "Name": "/db", "Config": {"Labels": {"weave.alow": "web"}}}])
-    before, _, _ = world.weave("provision", "vps").partition("upload and run install.sh")
-    assert "vps: after the upgrade: db will be closed from its next start" in before
-
-
 def test_new_hosts_join_the_first_and_a_second_run_changes_nothing(world: World) -> None:
     write_release(world)
     roots = [world.add_host("vps"), world.add_host("home", "anna")]
-    assert "home: install weave 4.0.0 with --join vps.example" in world.weave(
+    assert "home: install weave 4.1.0 with --join vps.example" in world.weave(
         "provision", "--dry-run", *RANGE, "vps", "home", stdin=PASSWORD
     )
     assert world.take_events() == []
@@ -54,7 +46,7 @@ def test_new_hosts_join_the_first_and_a_second_run_changes_nothing(world: World)
 def test_members_are_upgraded_before_a_new_host_joins_them(world: World) -> None:
     write_release(world)
     world.add_host("new")
-    world.add_host("old", version="3.1.0")
+    world.add_host("old", version="4.0.0")
     world.weave("provision", "--join", "192.0.2.1:7000", "new", "old")
     assert world.take_events() == ["old: install.sh", "new: install.sh --join 192.0.2.1:7000", "old: weave check"]
 
@@ -62,8 +54,8 @@ def test_members_are_upgraded_before_a_new_host_joins_them(world: World) -> None
 def test_an_upgrade_stops_at_a_host_that_loses_its_peers_and_so_does_its_repetition(world: World) -> None:
     write_release(world)
     for name in "abc":
-        world.add_host(name, version="3.1.0")
-    world.update("b", failing_versions=["4.0.0"])
+        world.add_host(name, version="4.0.0")
+    world.update("b", failing_versions=["4.1.0"])
     assert "weave: b: cannot reach a, c within" in world.weave("provision", *"abc", status=1)
     assert "weave: a: cannot reach b within" in world.weave("provision", *"abc", status=1)
     assert world.take_events() == ["a: install.sh", "b: install.sh"]
@@ -86,7 +78,7 @@ def test_an_interrupted_run_finishes_its_host_and_the_repetition_does_the_rest(w
 
 def test_a_failure_of_the_script_or_of_the_check_fails_the_command(world: World) -> None:
     write_release(world)
-    world.add_host("a", version="3.1.0")
+    world.add_host("a", version="4.0.0")
     world.update("a", install_error="disk full", findings=["broken"])
     assert "weave: a: cannot upload and run install.sh: disk full" in world.weave("provision", "a", status=1)
     world.update("a", install_error="")
@@ -95,17 +87,17 @@ def test_a_failure_of_the_script_or_of_the_check_fails_the_command(world: World)
 
 def test_nothing_changes_if_a_later_host_is_refused(world: World) -> None:
     write_release(world)
-    world.add_host("a", version="3.1.0")
-    world.add_host("other", version="3.1.0", network="second")
-    world.add_host("newer", version="4.1.0rc1")
-    world.add_host("older", version="3.0.0")
+    world.add_host("a", version="4.0.0")
+    world.add_host("other", version="4.0.0", network="second")
+    world.add_host("newer", version="4.2.0rc1")
+    world.add_host("older", version="3.1.0")
     world.add_host("container")
     world.update("container", has_router_container=True)
     write(world.add_host("off") / "off", "")
     refusals = {
         "other": "a and other belong to different networks",
-        "newer": "the release 4.0.0 is lower",
-        "older": "older runs weave 3.0.0",
+        "newer": "the release 4.1.0 is lower",
+        "older": "older runs weave 3.1.0",
         "container": "the router of container runs in a container",
         "off": "off: cannot log in",
     }

@@ -13,7 +13,6 @@ import pytest
 
 from tests.unit.docs.test_docs import REFERENCE, ROOT
 from weave.controllers.presence.observations import BOOT_FEATURE
-from weave.mesh.compatibility import CLUSTER_CAPABILITIES, LINK_CAPABILITIES
 from weave.mesh.members import removal
 from weave.net.crypt.candidates import TunnelSupport, features_of
 from weave.router.metrics import KERNEL
@@ -67,8 +66,6 @@ def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
     advertised = {
         BOOT_FEATURE,
         removal.FEATURE,
-        *LINK_CAPABILITIES,
-        *CLUSTER_CAPABILITIES,
         *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}))),
     }
     for path in modules(

@@ -14,6 +14,7 @@ from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.api.errors import Conflict, RouterNotReady
 from weave.api.presence import RMPEER_DEADLINE_S, HostState
 from weave.controllers.presence.view import Presence
+from weave.controllers.presence.observations import RESTART_KIND
 from weave.errors import LocalError
 from weave.ipam.encoding.entries import encode_free_space
 from weave.mesh.limits import HOST_DEAD_AFTER_S
@@ -108,7 +109,7 @@ async def test_rmpeer_waits_for_the_verdict_on_a_host_that_was_just_switched_off
     has_announced_restart: bool,
 ) -> None:
     if has_announced_restart:
-        presence.receive("dns-restart", "h2")
+        presence.receive(RESTART_KIND, "h2")
     nursery.start_soon(reach_later, presence, HOST_DEAD_AFTER_S)
     with trio.fail_after(RMPEER_DEADLINE_S):
         assert await RouterControl(components, Mock()).take_over_ranges("h2") == 0
@@ -117,7 +118,7 @@ async def test_rmpeer_waits_for_the_verdict_on_a_host_that_was_just_switched_off
 async def test_rmpeer_refuses_a_restarting_host_without_containers_when_it_returns(
     components: Any, presence: ScriptedPresence, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    presence.receive("dns-restart", "h2")
+    presence.receive(RESTART_KIND, "h2")
     presence.reach()
     nursery.start_soon(reach_later, presence, 50, "h2")
     with pytest.raises(LocalError, match="is reachable"):

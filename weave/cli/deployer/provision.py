@@ -11,7 +11,6 @@ import click
 
 from weave.api.report import Report
 from weave.cli.host.install import validate_peer_arguments
-from weave.cli.host.upgrade_effects import list_upgrade_effects
 from weave.deployer.provision.plan import Action, HostFacts, Release, Step, parse_release, plan_steps
 from weave.deployer.reports import peer_name_of, reached_peers
 from weave.deployer.ssh import Host, connect
@@ -42,9 +41,6 @@ done
 if [ -d /run/systemd/system ]; then echo systemd=; fi
 if systemctl is-active --quiet weave; then echo active=; fi
 if [ -e /etc/weave/weave.env ]; then echo configured=; fi
-if [ -s /etc/weave/password ] || grep -Eqs '^ *WEAVE_(PASSWORD=|OPTIONS=.*--(no-)?password)' /etc/weave/weave.env; then
-    echo password_choice=
-fi
 """
 _INSTALL = """
 directory=$(mktemp -d /var/tmp/weave-release.XXXXXX); trap 'rm -r "$directory"' EXIT
@@ -97,9 +93,6 @@ def provision(
             Action.FOUND: ["--ipalloc-range", ipalloc_range or ""],
             Action.JOIN: ["--join", address or first.read_hostname()],
         }
-        for step in steps:
-            if step.host.installed_version.startswith("3.1.") and not release.version.startswith("3."):
-                _announce_upgrade_effects(hosts[step.host.name])
         if not dry_run and any(step.action is Action.UPGRADE for step in steps):
             _require_connected_members(hosts, steps)
         for step in steps:
@@ -109,15 +102,6 @@ def provision(
                 _install(host, step.action, release, archives[step.files], options.get(step.action, []), inviter=first)
         if not dry_run:
             _check_network(first)
-
-
-def _announce_upgrade_effects(host: Host) -> None:
-    def run(script: str) -> str | None:
-        result = host.run("list the containers and sites", script)
-        return None if result.status else result.stdout
-
-    for effect in list_upgrade_effects(run):
-        host.say(f"after the upgrade: {effect}")
 
 
 def _describe(step: Step, release: Release, options: Sequence[str]) -> str:
@@ -169,7 +153,6 @@ def _read_facts(host: Host) -> HostFacts:
         installed_version=facts.get("version", "").partition("=")[2].strip(' "'),
         has_systemd="systemd" in facts,
         is_configured="configured" in facts,
-        has_password_choice="password_choice" in facts,
         has_foreign_router="foreign" in facts or (report is not None and "active" not in facts),
         report=report,
     )

@@ -125,8 +125,6 @@ class SleeveSessions:
 
     def _on_demand_peers(self) -> frozenset[PeerName]:
         """Return the hosts of this cluster and of joined clusters to which the sleeve link may become idle."""
-        if not self._sleeve.sends_nat_keepalives:
-            return self._mesh.on_demand_link_peers
         return self._wan_links.on_demand_peers | self._mesh.on_demand_link_peers
 
     def _request_standby_relays(self) -> frozenset[PeerName]:

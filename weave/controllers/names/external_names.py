@@ -4,8 +4,8 @@ The names are in a durable channel, without the domain. Every host resolves them
 any host may remove them. Joined clusters read only the channel `dns`. So the writer of a name also
 publishes the name there; while the writer is unreachable, the reachable host with the lowest peer name does.
 
-The writer also stores the name in the table of `NameRegistrar`, where weave 3.1 uses it after a rollback. At
-start-up, that table therefore decides which names this host has added or removed.
+The writer also stores the name in the table of `NameRegistrar`, because after a rollback, 4.0.0 would remove each name
+that has no row there.
 
 A name outside the weave domain is in the same channel, with its final dot. It may be a wildcard, and its target may be
 the name of a container or a service.
@@ -119,7 +119,6 @@ class ExternalNameController:
         name = self._name_of(key, value)
         if self._names.get(name) is None:
             self._mesh.check_publishable(names.CHANNEL, key, value)
-            # Without its row, the name would count as removed after a crash.
             await self._replica.put(name, True, extra_rows=[Put(names.TABLE, key, value)])
             self._stored_keys.add(key)
             self._tombstones.discard(key)
@@ -168,7 +167,7 @@ class ExternalNameController:
         return parse_target(self._without_domain(f"{text.lower().removesuffix('.')}.").removesuffix("."))
 
     async def _import_stored_names(self) -> None:
-        """Apply the changes that weave 3.1, a restored backup or a new domain has made to the stored names."""
+        """Add the names that older state files have only as rows, and remove those that a backup has revived."""
         stored = set[ExternalName]()
         for key, value in (await self._store.read(names.TABLE)).items():
             with suppress(WireError):  # `NameRegistrar` has logged the row
@@ -179,8 +178,8 @@ class ExternalNameController:
         for name in sorted(stored - written, key=str):
             if self._names.get(name) is None:
                 await self._replica.put(name, True)
-        for name in sorted(written - stored, key=str):
-            if self._writer_of(name) == self._local_peer and not is_own_name(name[0]):
+        for name, (key, _) in self._records_of(sorted(written, key=str)).items():
+            if self._writer_of(name) == self._local_peer and key in self._tombstones.removed_record_keys:
                 await self._replica.put(name, None)
 
     def _on_peers_changed(self, _reachable: frozenset[PeerName]) -> None:

@@ -15,8 +15,8 @@ from weave.wire import Plain
 BOOT_FEATURE = "boot"
 RESTART_KIND = "services-restart"
 STOP_KIND = "router-stop"
-ANNOUNCEMENTS = {RESTART_KIND: HostState.RESTARTING, "dns-restart": HostState.RESTARTING, STOP_KIND: HostState.STOPPED}
-"""The state that each kind of message announces. Only weave 3.1 sends `dns-restart`."""
+ANNOUNCEMENTS = {RESTART_KIND: HostState.RESTARTING, STOP_KIND: HostState.STOPPED}
+"""The state that each kind of message announces."""
 
 
 @dataclass(frozen=True, slots=True)

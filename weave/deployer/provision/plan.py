@@ -9,10 +9,9 @@ from weave.api.report import Report
 from weave.deployer.reports import require_one_network
 from weave.errors import LocalError
 from weave.model.addresses import IPNetwork, ip_network
+from weave.model.versions import OLDEST_PEER, is_too_old
 
 DEBIAN_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-OLDEST_PEER = "3.1.0"
-"""The oldest release to which this release connects."""
 _CHECKSUM_LINE = re.compile(r"([0-9a-f]{64}) [ *]([^/]+)")
 _PACKAGE = re.compile(r"weave_([0-9A-Za-z.+]+)_\w+\.(?:deb|tar\.gz)")
 _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc)(\d{1,9}))?(?:\+.*)?")
@@ -42,8 +41,6 @@ class HostFacts:
     has_systemd: bool
     is_configured: bool
     """Whether `weave install` has run."""
-    has_password_choice: bool
-    """The host has a password, or the option `--no-password`."""
     has_foreign_router: bool
     """Whether the host has a router that install.sh does not manage."""
     report: Report | None
@@ -94,7 +91,6 @@ def plan_steps(hosts: Sequence[HostFacts], release: Release, ipalloc_range: str 
             "none of these hosts has weave; also list a host of your network, or found a new network with "
             "--ipalloc-range 10.32.0.0/12"
         )
-    _require_password_choice(members)
     steps: list[Step] = []
     for host in (*members, *(host for host in hosts if not host.is_configured)):
         if not host.is_configured:
@@ -124,26 +120,11 @@ def _require_installable(host: HostFacts, release: Release) -> None:
         _require_supported_routers(host.name, host.report)
 
 
-def _require_password_choice(members: Sequence[HostFacts]) -> None:
-    """Refuse to stop an open router whose successor would not start without `--no-password`."""
-    names = [
-        host.name
-        for host in members
-        if not host.has_password_choice and host.report is not None and not host.report["Router"]["Encryption"]
-    ]
-    if names:
-        raise LocalError(
-            f"the routers of {', '.join(names)} have no password, and would not start after the upgrade; nothing was "
-            "changed. On each host, write the same password to /etc/weave/password (mode 600), and run `weave config "
-            "set --password-file /etc/weave/password`; or keep the mesh open with `weave config set --no-password`"
-        )
-
-
 def _require_supported_routers(host: str, report: Report) -> None:
     """Refuse an upgrade that would partition the network, because the new router would not connect to an old one."""
     peers = (peer for peer in report["Router"]["Peers"] if peer["Reachable"] and peer.get("Release"))
     for name, version in ((host, report["Version"]), *((peer["NickName"], peer["Release"]) for peer in peers)):
-        if _version_key(version) < _version_key(OLDEST_PEER):
+        if is_too_old(version):
             raise LocalError(
                 f"{name} runs weave {version}, which does not connect to this release; nothing was changed. Upgrade "
                 f"all hosts to {OLDEST_PEER} first; or stop all routers, install this release, and reboot"

@@ -7,7 +7,7 @@ The containers of one workload count as one client or server. Otherwise a freque
 Likewise, a server with DNS names has one entry for each name, with its latest IP, so that a CDN cannot fill it.
 A full history evicts the flows of its busiest clients, and records that their history is incomplete.
 
-3.1.0 reads the file after a rollback, and rejects further columns. So additions use the existing columns.
+4.0.0 reads the file after a rollback, and rejects further columns. So additions use the existing columns.
 """
 
 import json

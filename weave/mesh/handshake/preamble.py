@@ -17,10 +17,10 @@ from weave.mesh.handshake.reasons import HandshakeRefused, RefusalReason
 MAGIC = b"weave"
 VERSIONS_END = len(MAGIC) + 2
 PREAMBLE_BYTES = VERSIONS_END + 1
-PROTOCOL_MIN = 3
+PROTOCOL_MIN = 4
 """The oldest protocol version that this release supports."""
 PROTOCOL_MAX = 4
-"""The newest protocol version that this release supports. It has the messages of version 3, and marks weave 4."""
+"""The newest protocol version that this release supports."""
 _ACCEPTS_PASSWORD = 1
 _ACCEPTS_OPEN = 2
 _SHOWN_BYTES = 24

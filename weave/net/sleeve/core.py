@@ -47,7 +47,7 @@ from weave.net.sleeve.protocol.wire import (
     relay_name_of,
 )
 from weave.net.sleeve.relaying import SleeveRelayRouter
-from weave.net.sleeve.trials import PathQualityProber, direct_addresses
+from weave.net.sleeve.trials import PathQualityProber
 from weave.noise.keys import KeyPair
 
 
@@ -193,9 +193,6 @@ class SleeveCore:
             self._initiate_handshake(peer, now, self.relay_router.handshake_addresses(peer))
         elif addresses := self._path_quality_prober.probe_and_select_path(peer, now):
             self._initiate_handshake(peer, now, addresses)
-        elif peer.relay_name is not None and not peer.supports_quality_probes and peer.retry_direct_path_at <= now:
-            peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
-            self._initiate_handshake(peer, now, direct_addresses(peer))
         if peer.relay_name in self.peers and now - peer.address_requested_at >= limits.RELOCATE_INTERVAL_S:
             peer.address_requested_at = now
             self._send_control(self.peers[peer.relay_name], PeerAddressRequest(peer.config.key))
@@ -355,7 +352,6 @@ class SleeveCore:
         receive_state.last_source = address
         has_moved = peer.record_datagram_received(address, now, is_newest=not yields)
         self.relay_router.record_peer_address(address, peer)
-        peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
         if is_new or has_moved:
             self.pending_effects.append(
                 ReportPathChange(peer.config.name, "established" if is_new else "moved", address)
@@ -429,9 +425,6 @@ class SleeveCore:
         self, receive_state: SessionReceiveState, message: Control, size: int, address: Address, now: float
     ) -> None:
         peer = receive_state.peer
-        if isinstance(message, Probe | ProbeReply):
-            peer.supports_quality_probes = message.supports_quality_probes
-            peer.supports_ecn = message.supports_ecn
         match message:
             case Probe():
                 receive_state.reassembly.peer_reported_batch_count = max(

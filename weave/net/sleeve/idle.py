@@ -10,7 +10,7 @@ mappings expire. Within a cluster, it sends NAT keepalives, so that it also wake
 
 Invariant: a link is idle only while both peers have a probed, direct path to the same rendezvous relay. The idle
 request and its confirmation prove that path, because they travel through the relay. So either peer can always wake the
-link. The peer with the lower static key sends the request. An earlier version never confirms it.
+link. The peer with the lower static key sends the request.
 
 After a NAT gateway has lost all its mappings, its hosts are unreachable until their next probe, for up to 20 s.
 """

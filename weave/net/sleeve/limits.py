@@ -44,8 +44,6 @@ RELAY_AFTER_ATTEMPTS = 3
 """The number of failed handshakes after which further handshakes are also sent through relays."""
 MAX_RELAYS = 2
 """The maximum number of relays tried at a time for one peer."""
-DIRECT_RETRY_S = 5.0
-"""How often the direct path is tried again while a peer is reached through a relay."""
 
 # --- liveness ---------------------------------------------------------------------------------------------------
 PROBE_BUSY_S = 2.0

@@ -73,10 +73,7 @@ class Peer:
         "received_bytes",
         "relay_id",
         "repair_limiter",
-        "retry_direct_path_at",
         "sent_bytes",
-        "supports_ecn",
-        "supports_quality_probes",
         "timer_fires_at",
         "unanswered_since",
     )
@@ -96,8 +93,6 @@ class Peer:
         self.handshake_attempts = 0
         self.next_handshake_at = NEVER
         self.address_requested_at = NEVER
-        self.retry_direct_path_at = NEVER
-        """When to try the direct path again while the peer is reached through a relay."""
         self.cookie: bytes | None = None
         self.cookie_expires_at = NEVER
         self.last_received_at = NEVER
@@ -119,10 +114,6 @@ class Peer:
         self._max_udp_payload_bytes = max_payload
         self.mtu_search = PathMtuSearch(max_payload)
         self.path_selector = DirectOrRelaySelector()
-        self.supports_quality_probes = False
-        """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
-        self.supports_ecn = False
-        """Whether the peer applies ECN marks. Datagrams to other peers are Not-ECT (RFC 6040, compatibility mode)."""
         self.next_quality_probe_at = FAR
         """When to compare the direct and the relayed path next."""
         self.idle_rendezvous_relay = ""
@@ -293,8 +284,6 @@ class Peer:
         due = min(self.next_probe_at(now), self.mtu_search.next_probe_at() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.next_quality_probe_at)
-        if self.relay_name is not None and not self.supports_quality_probes:
-            due = min(due, self.retry_direct_path_at)
         if self.needs_handshake(now):
             return min(due, self.next_handshake_at)
         assert self.current_session is not None, "a peer without a session needs a handshake"

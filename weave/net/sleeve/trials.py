@@ -63,11 +63,7 @@ class PathQualityProber:
         self._peers_needing_fast_probes.discard(peer.config.name)
 
     def _should_compare_paths(self, peer: Peer, now: float) -> bool:
-        if (
-            not peer.supports_quality_probes
-            or not peer.is_established
-            or peer.probe_stats.consecutive_losses >= limits.PROBES_LOST
-        ):
+        if not peer.is_established or peer.probe_stats.consecutive_losses >= limits.PROBES_LOST:
             return False
         if peer.relay_name is not None:
             return True

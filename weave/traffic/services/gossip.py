@@ -20,7 +20,7 @@
 Stored definitions of weave 3 may have "r" (ports) in place of "p", and "c" (health check) or "d" ([port, interval,
 timeout] of a DNS check) in place of "k". Their signatures rule out a migration.
 
-A draining backend has the state `DOWN` in "b", because weave 3.1 rejects a state above 2.
+A draining backend has the state `DOWN` in "b", because 4.0.0 rejects a state above 2.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

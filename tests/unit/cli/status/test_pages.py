@@ -28,13 +28,13 @@ def test_the_overview_starts_with_a_verdict_and_one_table() -> None:
     ]
 
 
-@pytest.mark.parametrize(("other", "is_shown"), [("3.0.0", True), ("3.1.0", False), ("", False)])
+@pytest.mark.parametrize(("other", "is_shown"), [("3.0.0", True), ("4.0.0", False), ("", False)])
 def test_the_versions_are_shown_only_if_they_differ(other: str, is_shown: bool) -> None:
     state = mesh()
-    for peer, version in zip(state["Router"]["Peers"], (other, "3.1.0"), strict=True):
+    for peer, version in zip(state["Router"]["Peers"], (other, "4.0.0"), strict=True):
         peer["Release"] = version
     for text in (render_page(state, None, PLAIN), render_overview(state)):
-        assert ("Versions: 3.0.0 on h2; 3.1.0 on h1" in text) == ("Versions" in text) == is_shown
+        assert ("Versions: 3.0.0 on h2; 4.0.0 on h1" in text) == ("Versions" in text) == is_shown
 
 
 def test_a_partitioned_host_is_not_shown_as_healthy() -> None:

@@ -153,8 +153,6 @@ class FakeDatapath:
 
 
 class FakeSleeve:
-    sends_nat_keepalives = True
-
     def __init__(self) -> None:
         self.statuses: dict[str, object] = {}
         self.peers: list = []
@@ -230,7 +228,7 @@ class Host:
 
 
 def h2(**features: object) -> PeerView:
-    capabilities = {"sleeve": True, "proves": True, **features}
+    capabilities = {"sleeve": True, **features}
     return PeerView(H2, "h2", 2, "3.0", False, True, 6783, 1, 1, (str(H2_ADDRESS),), (), capabilities, ())
 
 
@@ -397,9 +395,6 @@ async def test_a_link_between_sites_is_on_demand_and_is_no_standby_relay(autojum
         assert (host.mesh.wan_neighbours, requested) == ({vps}, [vps])
         roles = [(peer.name, peer.on_demand, peer.rendezvous) for peer in host.sleeve.peers]
         assert roles == [(vps, False, True), (home, True, False)]
-        host.sleeve.sends_nat_keepalives = False
-        await host.set_peers(*host.mesh.views)
-        assert not any(peer.on_demand for peer in host.sleeve.peers)
 
 
 async def test_an_active_relay_keeps_its_session_while_its_router_is_down(autojump_clock: MockClock) -> None:

@@ -109,14 +109,14 @@ async def test_the_writer_forgets_a_name_that_another_host_has_removed(start, au
         assert host.published(CHANNEL) == 0
 
 
-async def test_changes_of_an_older_release_take_effect_after_the_upgrade(start, autojump_clock):
+async def test_a_row_becomes_a_name_that_outlasts_the_row(start, autojump_clock):
     store = MemoryStore()
     await store.commit([Put(names.TABLE, KEY, VALUE)])
     async with start(store) as host:
         assert (host.records.addresses("printer"), host.published(CHANNEL)) == ([ADDRESS], 1)
     await store.commit([Delete(names.TABLE, KEY)])
     async with start(store) as host:
-        assert host.listed() == []
+        assert host.records.addresses("printer") == [ADDRESS]
 
 
 async def test_a_name_survives_a_crash_after_its_first_commit(start, autojump_clock):

@@ -68,7 +68,6 @@ async def test_slow_sleeve_is_awaited(tmp_path: Path, monkeypatch: pytest.Monkey
     scene = Scene(tmp_path, monkeypatch, first=1, slow_s=1.0)
     await scene.serve()
     assert len(scene.pids()) == scene.client.starts == 1
-    assert scene.client.sends_nat_keepalives
 
 
 @pytest.mark.slow

@@ -414,7 +414,7 @@ def test_frames_are_relayed_until_the_direct_path_works() -> None:
     assert net.hosts["c"].received == sent
     assert net.hosts["b"].received == [], "b cannot read what it passes on"
     net.drop = lambda *_: False
-    net.run(2 * limits.DIRECT_RETRY_S)
+    net.run(10.0)
     assert net.hosts["a"].core.peers["c"].relay_name is None
     assert net.hosts["c"].core.peers["a"].relay_name is None
     net.unit("c", "a", b"directly")

@@ -14,7 +14,7 @@ from weave.net.sleeve.io.buffers import SOL_UDP, UDP_SEGMENT
 from weave.net.sleeve.io.pktinfo import CONTROL_BYTES, encode_ecn, to_ancillary_data
 from weave.net.sleeve.io.receiver import NOT_ECT_DROPPED
 from weave.net.sleeve.protocol.ecn import CE, ECT_0, ECT_1, NOT_ECT
-from weave.net.sleeve.protocol.wire import RECORD_LENGTH, TAG_BYTES, DatagramType, Probe, encode_control, ip_of_address
+from weave.net.sleeve.protocol.wire import RECORD_LENGTH, TAG_BYTES, DatagramType, ip_of_address
 from weave.system.checksum import with_checksum
 
 DSCP = 0xB8
@@ -102,14 +102,6 @@ def test_a_batch_is_ecn_capable_only_if_all_its_frames_are(link: Link) -> None:
     for other in (link.frame(NOT_ECT), link.frame(ECT_1), link.a.frame(link.b, b"\xff" * 100), link.frame(ECT_0)[:30]):
         assert link.outer_fields(link.frame(ECT_0), other) == {NOT_ECT}
         assert link.outer_fields(other, link.frame(ECT_0)) == {NOT_ECT}
-
-
-def test_datagrams_to_an_earlier_release_are_not_ecn_capable(link: Link) -> None:
-    receive_state = link.b.core.peers["a"].current_session
-    assert receive_state is not None
-    probe = receive_state.session.encrypt_control(encode_control(Probe(0, 1, 0, supports_ecn=False)))
-    assert link.a.core.handle_datagram(probe, link.b.address, link.clock.now)
-    assert link.outer_fields(link.frame(ECT_0)) == {NOT_ECT}
 
 
 def test_the_outer_mark_is_applied_as_rfc_6040_says(link: Link) -> None:

@@ -309,10 +309,8 @@ def test_sizes_go_up_by_what_got_through_and_down_by_what_vanished() -> None:
 CONTROLS: list[Control] = [
     Probe(1472, 9, 1 << 40),
     Probe(0, 1 << 31, 7, is_quality_probe=True),
-    Probe(0, 9, 0, supports_quality_probes=False),
     ProbeReply(0, 9, HERE),
     ProbeReply(0, 9, None, is_quality_probe=True),
-    ProbeReply(0, 9, HERE, supports_quality_probes=False),
     ProbeReply(0, 9, THERE),
     ProbeReply(0, 9, None),
     Nack((MissingBatch(1, 0), MissingBatch(1 << 50, 1 << 159))),

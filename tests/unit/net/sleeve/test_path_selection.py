@@ -12,7 +12,6 @@ import pytest
 from tests.unit.net.sleeve.wires import DELAY_S, Net, place
 from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerStatus
-from weave.net.sleeve.protocol import wire
 from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, DatagramType
 
 EASY_S = 3.0
@@ -197,18 +196,3 @@ def test_peers_that_exchange_nothing_are_not_compared() -> None:
     before = len(net.seen)
     net.run(60.0)
     assert not any(datagram[0] == DatagramType.RELAYED for _, _, datagram in net.seen[before:])
-
-
-def test_older_peers_get_no_trials_and_are_probed_by_handshakes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wire, "_SUPPORTS_TRIALS", 0)
-    talk = Talk()
-    talk.spoil("a", "c", 1.0)
-    assert talk.run(20.0, ("b", "b")) < 20.0
-    talk.spoil("a", "c", 0.0)
-    assert talk.run(20.0, (None, None)) < 2 * limits.DIRECT_RETRY_S
-    assert not any(
-        host.core.peers[name].path_selector.quality_of(path)
-        for host in talk.net.hosts.values()
-        for name in host.core.peers
-        for path in (0, 1)
-    )

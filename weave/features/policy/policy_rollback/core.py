@@ -10,8 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from weave.api.policy_set import LOCAL_PREFIX
-
 FORMAT = 1
 RENEW_S = 5.0
 """The time within which the client must poll again, even across a restart of the router."""
@@ -137,17 +135,14 @@ class RollbackJournal:
 
 
 def encode_journal(journal: RollbackJournal) -> str:
-    """Return a journal as JSON. Local policies have their own key, which weave 3.1 reads after a rollback."""
-    local = [record for record in journal.set_records if record.path.startswith(LOCAL_PREFIX)]
-    shared = [record for record in journal.set_records if not record.path.startswith(LOCAL_PREFIX)]
+    """Return a journal as JSON."""
     return json.dumps(
         {
             "format": FORMAT,
             "name": journal.change_id,
             "deadline": journal.confirmation_deadline,
             "written": _encode_records(journal.undo_records),
-            "set": _encode_records(shared),
-            "local": _encode_records(local),
+            "set": _encode_records(journal.set_records),
             "removed": _encode_records(journal.removed_files),
             "access": journal.kubernetes_credentials,
         }
@@ -155,7 +150,7 @@ def encode_journal(journal: RollbackJournal) -> str:
 
 
 def decode_journal(text: str) -> RollbackJournal:
-    """Return a saved journal; raise `ValueError` if it is invalid."""
+    """Return a saved journal; raise `ValueError` if it is invalid. 4.0.0 stores local policies under `local`."""
     try:
         document = json.loads(text)
         if document["format"] != FORMAT:

@@ -77,8 +77,6 @@ class SleeveClient:
         self.counters: Mapping[str, int] = {}
         self.has_fast_path = True
         """False once the sleeve has reported that it forwards all frames in Python."""
-        self.sends_nat_keepalives = False
-        """Whether the sleeve process that connected last keeps the NAT mappings of idle links."""
         self.starts = 0
         self.failure: str | None = None
         self.on_change = Hook[[]]()
@@ -211,7 +209,6 @@ class SleeveClient:
                 elif hello.version == VERSION:
                     log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._is_awaiting_first_hello))
                     self._is_awaiting_first_hello = False
-                    self.sends_nat_keepalives = hello.sends_nat_keepalives
                     return stream, reader
                 if self._config.is_apart:
                     await stream.aclose()

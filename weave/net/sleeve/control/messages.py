@@ -91,7 +91,7 @@ class ProcessInfo:
     version: int
     pid: int
     sends_nat_keepalives: bool = True
-    """False for the sleeve of an earlier release, which may outlive the upgrade of its router."""
+    """Only a router of 4.0.0 reads this flag, after a rollback."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,7 +76,6 @@ struct peer_slot {
 	uint32_t serial;  /* changes with every session, so that entries of `macs` expire */
 	uint32_t remote, size;
 	bool is_reordering;  /* batches wait for a missing one, so newer ones must queue behind them */
-	bool supports_ecn;
 	int descriptor;
 	socklen_t name_length;
 	uint8_t name[NAME];
@@ -371,7 +370,7 @@ static void send_batch(struct path *path, struct peer_slot *slot, uint32_t lengt
 	path->sent++;
 	if (activity->unanswered_since == 0)
 		activity->unanswered_since = now;
-	int ecn = slot->supports_ecn ? outer_ecn(path->plain, length) : NOT_ECT;
+	int ecn = outer_ecn(path->plain, length);
 	errno = 0;
 	if (total == 1 ? send_small(path, slot, counter, length, ecn) : send_large(path, slot, counter, length, total, ecn))
 		return;
@@ -846,7 +845,7 @@ void add_socket(struct path *path, int descriptor)
 /* Set up a slot to a peer; return false if its datagram size or keys are unusable. */
 bool open_slot(struct path *path, uint32_t at, struct counters *counters, uint32_t local, uint32_t remote,
                const uint8_t *seals, const uint8_t *opens, int descriptor, const uint8_t *name, uint32_t name_length,
-               uint32_t size, const uint8_t *pktinfo, uint32_t pktinfo_length, bool supports_ecn)
+               uint32_t size, const uint8_t *pktinfo, uint32_t pktinfo_length)
 {
 	struct peer_slot *slot = &path->slots[at];
 	if (size < MIN_DATAGRAM || size > path->max_datagram || !aes_gcm_set_key(slot->sealer, seals, true) ||
@@ -856,7 +855,6 @@ bool open_slot(struct path *path, uint32_t at, struct counters *counters, uint32
 	slot->remote = remote;
 	slot->size = size;
 	slot->is_reordering = false;
-	slot->supports_ecn = supports_ecn;
 	slot->descriptor = descriptor;
 	slot->name_length = name_length;
 	memcpy(slot->name, name, name_length);

@@ -97,7 +97,6 @@ class _PeerCacheSlot:
     receive_state: SessionReceiveState
     address: Address
     datagram_size: int
-    supports_ecn: bool
     socket_fd: int
     """The socket that the peer slot uses."""
 
@@ -349,21 +348,15 @@ class FastPath:
             peer.mtu_search.datagram_size,
             pktinfo,
             len(pktinfo),
-            peer.supports_ecn,
         ):
             return None
         peer_slot = self._peer_cache_slots[peer] = _PeerCacheSlot(
-            at,
-            peer.current_session,
-            peer.address,
-            peer.mtu_search.datagram_size,
-            peer.supports_ecn,
-            destination.descriptor,
+            at, peer.current_session, peer.address, peer.mtu_search.datagram_size, destination.descriptor
         )
         return peer_slot
 
     def _evict_stale_peer_cache_slots(self) -> None:
-        """Remove a peer's fast-path cache entry if the peer's session, address, datagram size or ECN has changed."""
+        """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
         if self._source_generation != self._sockets.source_generation:
             self._flush_pinned_sources()
         receive_states = self._core.receive_states
@@ -376,7 +369,6 @@ class FastPath:
                 or receive_states.get(number) is not peer_slot.receive_state
                 or peer.address != peer_slot.address
                 or peer.mtu_search.datagram_size != peer_slot.datagram_size
-                or peer.supports_ecn != peer_slot.supports_ecn
             ):
                 self._close_peer_cache_slot(peer)
             elif number in incomplete and (
@@ -446,7 +438,6 @@ def _load_library() -> ctypes.CDLL | None:
             number,
             ctypes.c_char_p,
             number,
-            ctypes.c_bool,
         ),
         ("close_slot", None, pointer, number),
         ("set_reordering_slots", None, pointer, ctypes.c_uint64),

@@ -201,7 +201,7 @@ class Sender:
                 self.counters["frames for addresses of another family"] += 1
                 return
         # A relay does not forward ECN marks, so relayed datagrams stay Not-ECT.
-        if peer.supports_ecn and destination is not None and not relay_header and (ecn := outer_ecn(plaintext)):
+        if destination is not None and not relay_header and (ecn := outer_ecn(plaintext)):
             destination = destination.with_ecn(ecn)
         peer.sent_bytes += len(plaintext)
         if len(plaintext) + TAG_BYTES + HEADER_BYTES <= peer.mtu_search.datagram_size:

@@ -129,12 +129,8 @@ class Probe:
     """Number of frame batches sealed so far, so that the receiver accepts their counters after an outage."""
     is_quality_probe: bool = False
     """Marks a path-quality probe: the echo returns on the same path, and the active path does not change."""
-    supports_quality_probes: bool = True
-    """Whether the sender supports trials."""
     has_idle_flag: bool = False
     """Marks a trial as a request to let the link become idle."""
-    supports_ecn: bool = True
-    """Whether the sender applies the outer header's ECN marks to the frames. Earlier releases ignore the marks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,10 +141,8 @@ class ProbeReply:
     sequence: int
     observed_address: Address | None
     is_quality_probe: bool = False
-    supports_quality_probes: bool = True
     has_idle_flag: bool = False
     """Confirms a request to let the link become idle."""
-    supports_ecn: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,16 +266,12 @@ def nack_entry_size(batch: MissingBatch) -> int:
 
 
 def _pack_flags(message: Probe | ProbeReply) -> int:
-    return (
-        _TRIAL * message.is_quality_probe
-        | _SUPPORTS_TRIALS * message.supports_quality_probes
-        | _IDLE * message.has_idle_flag
-        | _SUPPORTS_ECN * message.supports_ecn
-    )
+    # 4.0.0 sends trials and ECN marks only to a peer that sets these two flags.
+    return _SUPPORTS_TRIALS | _SUPPORTS_ECN | _TRIAL * message.is_quality_probe | _IDLE * message.has_idle_flag
 
 
-def _unpack_flags(flags: int) -> tuple[bool, bool, bool, bool]:
-    return bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS), bool(flags & _IDLE), bool(flags & _SUPPORTS_ECN)
+def _unpack_flags(flags: int) -> tuple[bool, bool]:
+    return bool(flags & _TRIAL), bool(flags & _IDLE)
 
 
 def _pack_address(address: Address | None) -> tuple[bytes, int]:
