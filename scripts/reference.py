@@ -10,6 +10,7 @@ import click
 
 from scripts.helm_values import documented_values
 from scripts.metric_declarations import read_metric_declarations
+from scripts.packet_stages import STAGES
 from tests.unit.api.fake import OPERATIONS
 from weave.api import codes
 from weave.api.diagnosis.findings import FindingType
@@ -23,7 +24,6 @@ from weave.install.kernel_features import FEATURE_OPTIONS
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.nft.marks import MARKS, Mark
 from weave.nft.routing import RESERVATIONS, Reservation
-from weave.nft.stages import STAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by scripts/reference.py. Do not edit. -->"

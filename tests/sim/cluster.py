@@ -15,6 +15,7 @@ from weave.mesh.effects import LocalEvent, PeersChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import MeshConfig
 from weave.mesh.routing.network import RouteCache
+from weave.mesh.routing.routes import LruCache
 from weave.model.names import PeerName
 
 HARMLESS = ("unicast without a route", "unicast over a congested link", "message of a later version")
@@ -70,7 +71,7 @@ class Cluster:
     ) -> None:
         self.world = world
         self.network = Network(world)
-        self.memo = RouteCache.for_simulation()
+        self.memo = large_route_cache()
         self.config = config or MeshConfig(
             channels=(*CHANNELS, ALLOCATION), durable_channels=frozenset({DURABLE, ALLOCATION})
         )
@@ -228,3 +229,8 @@ def _targets(rng: Random, number: int, seeds: int) -> tuple[str, ...]:
     """Every node knows node 0 or an earlier one, so that the whole can find together."""
     known = {rng.randrange(number) if number else 0 for _ in range(seeds)}
     return tuple(f"{ip_of(other)}:6783" for other in sorted(known) if other != number)
+
+
+def large_route_cache() -> RouteCache:
+    """Return a route cache for thousands of peers."""
+    return RouteCache(LruCache(64), LruCache(1 << 14), LruCache(1 << 14), LruCache(16))

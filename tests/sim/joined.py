@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, cast
 from tests.sim.addresses import CONFIG, NOTICED_S, RESTED_S
 from tests.sim.allocator import Ledger
 from tests.sim.assembled import converge
-from tests.sim.cluster import ip_of, name_of
+from tests.sim.cluster import ip_of, large_route_cache, name_of
 from tests.sim.containers import ContainerHost, HostAllocator
 from tests.sim.network import Network
 from tests.sim.node import Node
@@ -34,7 +34,6 @@ from weave.features.clusters.state import ClusterState
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS
 from weave.mesh.peers import MeshConfig
-from weave.mesh.routing.network import RouteCache
 from weave.model.clusters import CLUSTER, Cluster
 
 if TYPE_CHECKING:
@@ -187,7 +186,7 @@ class Sites:
         self.events = max(1, size // HOSTS_PER_EVENT)
         self.own, self.inter = CheckedNetwork(world, self._check_own), CheckedNetwork(world, self._check_inter)
         self.allocations: dict[int, tuple[str, str]] = {}
-        self._inter_memo, self._count = RouteCache.for_simulation(), 0
+        self._inter_memo, self._count = large_route_cache(), 0
         self.joined = [self._site(index, f"c{index}", index) for index in range(clusters)]
         self.twin = self._site(clusters, "twin", 1)
         for site in self.joined:
@@ -199,7 +198,7 @@ class Sites:
         ledger.has_unique_owners, ledger.electors = False, min(self.size, MAX_ELECTORS)
         ledger.range = ip_network((int(NETWORK[0]) + block * ledger.range.num_addresses, ledger.range.prefixlen))
         cluster, first, hosts = Cluster(name, (ledger.range,)), index * self.size, []
-        memo = RouteCache.for_simulation()
+        memo = large_route_cache()
         for number in range(first, first + self.size):
             peers = [self.rng.randrange(first, number)] if number > first else []
             mistake = [first - self.size] if index and number == first + 1 else []

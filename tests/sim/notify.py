@@ -16,6 +16,7 @@ from tests.sim.network import Network
 from tests.sim.node import Node
 from tests.sim.scribe import Scribe
 from tests.sim.world import World
+from tests.unit.controllers.presence.snapshots import connected_presence
 from tests.unit.features.notify.observations import crash, endpoint, observe
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding
@@ -132,7 +133,7 @@ class Host(Node):
                 task_status.started()
 
     def _presence(self) -> Presence:
-        presence = Presence.of_connected(self.name, self.core.reachable_peers())
+        presence = connected_presence(self.name, self.core.reachable_peers())
         return replace(
             presence, states={**presence.states, **dict.fromkeys(self.core.removed_peers(), HostState.REMOVED)}
         )

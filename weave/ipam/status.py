@@ -89,22 +89,6 @@ class IpamStatus:
         """Return the addresses that are allocated on this host, but lie in the address space of another peer."""
         return set(self.address_range.addresses_in_range(self.space.allocated_outside_owned_space))
 
-    def unconfirmed_addresses(self) -> dict[IPInterface, tuple[str, str]]:
-        """Return the addresses from this host's solo ring that their owners have not granted yet.
-
-        Each address has its local user, and the remote user that the owner has reported, if any.
-        """
-        if not self.is_claiming:
-            return {}
-        return {
-            self.address_range.to_interface(address, allocation.prefix_length): (
-                allocation.owner_id,
-                self.contested.get(address, ""),
-            )
-            for address in sorted(self.unowned_addresses())
-            if (allocation := self.space.allocation(address)) is not None
-        }
-
     def format_peer(self, peer: PeerName) -> str:
         """Format a peer for messages: `nickname (name)`, or only the name if the nickname is unknown."""
         nickname = self.nicknames.get(peer)

@@ -4,8 +4,8 @@ At each hook, the kernel calls chains by priority, lowest first. Every new base 
 sees which chains run before it. conntrack has the priority -200, DNAT -100 and SNAT 100. The filters of iptables, ufw
 and Docker have 0, and firewalld has 10. For bridged packets, the host's own firewall has -200.
 
-This module also lists the conntrack zones, device groups and TTL codes. The rest of the registry is in `stages`,
-`marks` and `routing`. A further table or mark bit needs a decision record.
+This module also lists the conntrack zones, device groups and TTL codes. The rest of the registry is in `marks` and
+`routing`; scripts/packet_stages.py names the ranges of priorities. A further table or mark bit needs a decision record.
 """
 
 from collections.abc import Sequence

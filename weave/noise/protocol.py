@@ -86,7 +86,5 @@ XXPSK3 = HandshakePattern("XXpsk3", is_responder_key_known=False, messages=((_E,
 IKPSK2 = HandshakePattern("IKpsk2", is_responder_key_known=True, messages=((_E, _ES, _S, _SS), (_E, _EE, _SE, _PSK)))
 
 AES_GCM = Cipher("AESGCM", AESGCM, struct.Struct(">4xQ"))
-CHACHA_POLY = Cipher("ChaChaPoly", ChaCha20Poly1305, struct.Struct("<4xQ"))
 
 SHA256 = Hash("SHA256", "sha256")
-BLAKE2S = Hash("BLAKE2s", "blake2s")

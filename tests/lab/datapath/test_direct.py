@@ -12,6 +12,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from tests.lab.captures import capture_packets
 from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -93,7 +94,7 @@ def use_direct(net: World) -> None:
 
 def test_only_ip_packets_are_routed_without_encapsulation(net: World) -> None:
     use_direct(net)
-    with probes.capture_packets(net.lab, "h1", "eth0", "udp port 6784 or icmp or icmp6") as seen:
+    with capture_packets(net.lab, "h1", "eth0", "udp port 6784 or icmp or icmp6") as seen:
         for address in addresses(net, "h2"):
             output = net.inside("c1", "ping", "-c3", "-i0.2", "-s1400", address)
             assert "3 received" in output

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.lab.captures import capture_packets
 from tests.lab.datapath.sleeves import LOSE, TRANSFER
 from tests.lab.world import LAB, World, names_of, world
 from tests.scripts import read_script
@@ -109,8 +110,8 @@ def test_partitioned_hosts_relay_through_a_third_host_until_the_link_recovers(ne
 def broadcast_arrives_once(net: World) -> None:
     """A third host that stands by gets no broadcast twice."""
     with (
-        probes.capture_packets(net.lab, "c2", "ethwe", "udp port 5555") as two,
-        probes.capture_packets(net.lab, "c3", "ethwe", "udp port 5555") as three,
+        capture_packets(net.lab, "c2", "ethwe", "udp port 5555") as two,
+        capture_packets(net.lab, "c3", "ethwe", "udp port 5555") as three,
     ):
         net.python("c1", SHOUT)
         net.until(lambda: net.reaches("c1", names_of(net.report("h2"))["c3"]), bool, "c3 is not reached")

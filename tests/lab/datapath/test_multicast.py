@@ -11,6 +11,7 @@ from subprocess import Popen
 
 import pytest
 
+from tests.lab.captures import capture_packets
 from tests.lab.world import LAB, SILENCE_S, World, names_of, world
 from tests.scripts import read_script
 from weave.lab import probes
@@ -69,7 +70,7 @@ def test_hosts_without_members_receive_nothing_and_a_late_joiner_receives_traffi
         served(net, mac, 2)
         with ExitStack() as stack:
             wires = {
-                host: stack.enter_context(probes.capture_packets(net.lab, host, "eth0", "udp port 6784"))
+                host: stack.enter_context(capture_packets(net.lab, host, "eth0", "udp port 6784"))
                 for host in ("h2", "h3")
             }
             for number in range(20):
@@ -88,7 +89,7 @@ def test_link_local_groups_and_groups_without_members_are_flooded(net: World) ->
     with (
         member(net, "c2", LINK_GROUP),
         member(net, "c2", GROUP),
-        probes.capture_packets(net.lab, "h3", "eth0", "udp port 6784") as wire,
+        capture_packets(net.lab, "h3", "eth0", "udp port 6784") as wire,
     ):
         served(net, MAC, 2)
         net.python("c1", SEND, "hello", LINK_GROUP, "239.9.9.9", GROUP)
@@ -112,7 +113,7 @@ def test_a_group_with_members_on_one_host_stays_local(net: World) -> None:
     group, mac = "239.8.8.8", "01:00:5e:08:08:08"
     with net.containers("h1", "c4"), member(net, "c4", group) as four:
         net.until(lambda: hosts_served(net, mac), lambda seen: seen == ["127.0.0.1"], "copies go to other hosts")
-        with probes.capture_packets(net.lab, "h2", "eth0", "udp port 6784") as wire:
+        with capture_packets(net.lab, "h2", "eth0", "udp port 6784") as wire:
             net.python("c1", SEND, "here", group)
             assert next_message(four) == "here"
         assert not [line for line in wire.lines if f"{group}.5555" in line]
@@ -152,7 +153,7 @@ def test_a_host_whose_router_is_dead_receives_all_groups(net: World) -> None:
 
 def test_attaching_a_container_sends_no_membership_query_to_the_others(net: World) -> None:
     def queries() -> list[str]:
-        with probes.capture_packets(net.lab, "c1", "ethwe", "igmp or icmp6") as wire, net.containers("h1", "c5"):
+        with capture_packets(net.lab, "c1", "ethwe", "igmp or icmp6") as wire, net.containers("h1", "c5"):
             assert net.reaches("c5", names_of(net.report("h1"))["c1"]), net.inside("h1", "bridge", "mdb")
         return [line for line in wire.lines if "query" in line]
 

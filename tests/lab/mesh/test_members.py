@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.captures import capture_packets
 from tests.lab.members import stop_and_identify
 from tests.lab.releases import weave_release
 from tests.lab.stock import encrypted_link_mode
@@ -38,7 +39,7 @@ def wait_for_refusal(net: World, host: str, other: str) -> None:
 
 def count_forged_frames(net: World) -> int:
     """Have the guest send VXLAN with the source IP of h2, and return how many frames reach the bridge of h1."""
-    with probes.capture_packets(net.lab, "h1", "weave", "arp") as seen:
+    with capture_packets(net.lab, "h1", "weave", "arp") as seen:
         net.python(GUEST, FORGE, str(underlay_address(1)), str(underlay_address(2)))
     return sum("10.47.0.1" in line for line in seen.lines)
 
@@ -47,7 +48,7 @@ def assert_encrypted(net: World, ips: Mapping[str, str], mode: str) -> None:
     for host, other in combinations(NODES, 2):
         net.wait_for_link(host, other, mode)
     net.until(lambda: count_forged_frames(net), lambda count: count == 0, "h1 accepts forged VXLAN")
-    with probes.capture_packets(net.lab, "h2", "eth0", f"udp port 6784 and not host {underlay_address(4)}") as seen:
+    with capture_packets(net.lab, "h2", "eth0", f"udp port 6784 and not host {underlay_address(4)}") as seen:
         for name in "ac":
             net.inside(name, "ping", "-c1", "-w5", "-s", "1422", ips["b"])  # the MTU of the open mesh
     assert seen.lines == []

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.captures import capture_packets
 from tests.lab.datapath.sleeves import command_of
 from tests.lab.stock import encrypted_link_mode
 from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of
@@ -101,10 +102,7 @@ def test_links_follow_the_trust_of_both_ends(net: World) -> None:
 def test_container_frames_are_encrypted_unless_both_ends_trust_the_link(net: World) -> None:
     addresses = names_of(net.report("h1"))
     plain = "udp and not port 6783 and not port 6785"
-    with (
-        probes.capture_packets(net.lab, "h1", "eth0", plain) as here,
-        probes.capture_packets(net.lab, "h3", "eth0", plain) as there,
-    ):
+    with capture_packets(net.lab, "h1", "eth0", plain) as here, capture_packets(net.lab, "h3", "eth0", plain) as there:
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached")
         assert net.reaches("c3", addresses["c1"])
         net.lab.execute("c3", "ping", "-b", "-c1", "-W1", "10.47.255.255")
@@ -119,7 +117,7 @@ FORGE = read_script("packets/forged_vxlan")
 
 
 def test_vxlan_packets_of_unknown_hosts_are_dropped(net: World) -> None:
-    with probes.capture_packets(net.lab, "h1", "weave", "arp") as seen:
+    with capture_packets(net.lab, "h1", "weave", "arp") as seen:
         with net.suspended("h3"):  # the router would restore its table, which blocks the forged packets
             net.inside("h3", "nft", "delete", "table", "inet", "weave_links")
             assert net.python("h3", FORGE, str(underlay_address(1))).strip() == "sent"

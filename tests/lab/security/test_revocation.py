@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.captures import capture_packets
 from tests.lab.forking import ForkingLab
 from tests.lab.world import LAB, PASSWORD, SECRET, TRUSTED, World, fresh, names_of
 from weave.install import joining
@@ -50,10 +51,7 @@ def net() -> Iterator[World]:
 def packets_from_c3(net: World, addresses: dict[str, str]) -> list[int]:
     """Ping from c3, and return how many of its packets arrive on the bridges of h1 and h2."""
     source = f"icmp and src {addresses['c3']}"
-    with (
-        probes.capture_packets(net.lab, "h1", "weave", source) as h1,
-        probes.capture_packets(net.lab, "h2", "weave", source) as h2,
-    ):
+    with capture_packets(net.lab, "h1", "weave", source) as h1, capture_packets(net.lab, "h2", "weave", source) as h2:
         for target in (addresses["c1"], addresses["c2"], "10.47.255.255"):
             net.lab.execute("c3", "ping", "-b", "-c2", "-i0.1", "-W0.3", target)
     return [len(h1.lines), len(h2.lines)]

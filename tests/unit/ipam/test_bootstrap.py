@@ -262,10 +262,11 @@ def test_an_address_of_a_solo_ring_is_unconfirmed_while_another_host_uses_it() -
     cluster.start()
     address = allocated(cluster, 1, "web", within=60)
     assert allocated(cluster, 2, "db") == address
-    assert core_of(cluster, 2).unconfirmed_addresses() == {}
+    assert core_of(cluster, 2).unowned_addresses() == set()
     cluster.switch_ring(2, 1)
     cluster.heal()
     wait(cluster, 30)
-    [(unconfirmed, (local_user, remote_user))] = core_of(cluster, 2).unconfirmed_addresses().items()
-    assert (str(unconfirmed), local_user) == (address, "db")
-    assert "web" in remote_user
+    core = core_of(cluster, 2)
+    [unconfirmed] = core.unowned_addresses()
+    assert (core.is_claiming, core.space.allocation(unconfirmed).owner_id) == (True, "db")
+    assert "web" in core.contested[unconfirmed]

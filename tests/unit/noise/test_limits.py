@@ -3,10 +3,11 @@
 import pytest
 
 from tests.unit.mesh.handshake.pairs import secret
+from tests.unit.noise.primitives import CHACHA_POLY
 from weave.noise.cipher_state import NONCE_LIMIT, CipherState
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.noise.keys import KeyPair, NoiseError
-from weave.noise.protocol import AES_GCM, CHACHA_POLY, IKPSK2, SHA256, XXPSK3, Cipher, HandshakePattern, NoiseProtocol
+from weave.noise.protocol import AES_GCM, IKPSK2, SHA256, XXPSK3, Cipher, HandshakePattern, NoiseProtocol
 
 
 def state(

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from noise.connection import Keypair, NoiseConnection
 
+from tests.unit.noise.primitives import BLAKE2S, CHACHA_POLY
 from weave.noise.handshake_state import HandshakeState
 from weave.noise.keys import KeyPair
-from weave.noise.protocol import AES_GCM, BLAKE2S, CHACHA_POLY, IKPSK2, SHA256, XXPSK3, NoiseProtocol
+from weave.noise.protocol import AES_GCM, IKPSK2, SHA256, XXPSK3, NoiseProtocol
 
 PATTERNS, CIPHERS, HASHES = (XXPSK3, IKPSK2), (AES_GCM, CHACHA_POLY), (SHA256, BLAKE2S)
 PROTOCOLS = {p.name.decode(): p for p in itertools.starmap(NoiseProtocol, itertools.product(PATTERNS, CIPHERS, HASHES))}

@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 from store import MemoryStore
 from tests.unit.controllers.presence.fakes import ScriptedPresence
+from tests.unit.controllers.presence.snapshots import connected_presence
 from weave.api.errors import Conflict, RouterNotReady
 from weave.api.presence import RMPEER_DEADLINE_S, HostState
-from weave.controllers.presence.view import Presence
 from weave.controllers.presence.observations import RESTART_KIND
 from weave.errors import LocalError
 from weave.ipam.encoding.entries import encode_free_space
@@ -28,7 +28,7 @@ def components() -> Any:
     components.core = components
     components.hosts.nicknames = components.mesh.core.nicknames = dict
     components.ipam_controller.ring_owners = set
-    components.presence.current = Presence.of_connected("me")
+    components.presence.current = connected_presence("me")
     components.mesh.core.is_local_peer_cloned.return_value = False
     components.store_writer.reconciler.reconcile_now = AsyncMock()
     return components
@@ -49,7 +49,7 @@ async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(c
     control = RouterControl(components, Mock())
     with pytest.raises(Conflict, match="2 peers are called h1: new, old"):
         await control.take_over_ranges("h1")
-    components.presence.current = Presence.of_connected("new")
+    components.presence.current = connected_presence("new")
     await control.take_over_ranges("h1")
     ipam.take_over_ranges.assert_awaited_once_with("old")
     components.mesh.remove_peer.assert_called_once_with("old")
@@ -60,7 +60,7 @@ async def test_rmpeer_without_ipam_removes_only_an_unreachable_host_without_a_ri
 ) -> None:
     components.ipam = None
     components.hosts.nicknames = lambda: {"up": "h1", "in-ring": "h2", "plain": "h3"}
-    components.presence.current = Presence.of_connected("up")
+    components.presence.current = connected_presence("up")
     hint = SimpleNamespace(key=b"free4", value=encode_free_space(bytes(8), 3))
     components.mesh.core.gossip_entries_of = lambda _channel, peer: [hint] if peer == "in-ring" else []
     control = RouterControl(components, Mock())
@@ -128,7 +128,7 @@ async def test_rmpeer_refuses_a_restarting_host_without_containers_when_it_retur
 async def test_rmpeer_of_the_local_nickname_lists_the_dead_peers_without_a_nickname(components: Any) -> None:
     components.local_peer = "new"
     components.mesh.core.nicknames = Mock(return_value={"new": "h1"})
-    components.presence.current = Presence.of_connected("new")
+    components.presence.current = connected_presence("new")
     components.ipam_controller.ring_owners = lambda: {"old"}
     with pytest.raises(Conflict, match="without a known nickname: old"):
         await RouterControl(components, Mock()).take_over_ranges("h1")

@@ -8,7 +8,7 @@ DNS, services, VIPs and the report read these sets, and combine them with no tim
 Every set of hosts that work includes this host.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from weave.api.presence import HostState
@@ -43,13 +43,6 @@ class Presence:
     """Whether this host reaches neither a peer nor its LAN. No host fails then."""
     is_starting: bool = False
     """Whether this router has started recently, so that unknown hosts may be restarting rather than gone."""
-
-    @classmethod
-    def of_connected(cls, local_peer: PeerName, peers: Iterable[PeerName] = ()) -> Presence:
-        """Return the snapshot in which this host and `peers` are up and connected, and no other host is known."""
-        hosts = frozenset({local_peer, *peers})
-        states = dict.fromkeys(sorted(hosts), HostState.UP)
-        return cls(local_peer, states, connected=hosts, carrying=hosts, serving=hosts, retained=hosts)
 
     def state_of(self, peer: PeerName) -> HostState:
         """Return the state of a host. An unknown host is unreachable."""

@@ -38,11 +38,6 @@ class RouteCache:
         default_factory=lambda: LruCache(1)
     )
 
-    @classmethod
-    def for_simulation(cls) -> RouteCache:
-        """Return a larger route cache for a simulation of thousands of peers."""
-        return cls(LruCache(64), LruCache(1 << 14), LruCache(1 << 14), LruCache(16))
-
 
 @dataclass(frozen=True, slots=True)
 class TopologyChange:

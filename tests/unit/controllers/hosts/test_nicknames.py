@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.controllers.presence.snapshots import connected_presence
 from weave.api.presence import HostState
 from weave.controllers.hosts.nicknames import MAX_FORMER_NICKNAMES, match_nicknames, retain_former_nicknames
-from weave.controllers.presence.view import Presence
 
 PRESENCE = replace(
-    Presence.of_connected("up", ["up2", "rebooted"]),
+    connected_presence("up", ["up2", "rebooted"]),
     carrying=frozenset({"up", "up2", "restarting"}),
     states={"removed": HostState.REMOVED},
 )

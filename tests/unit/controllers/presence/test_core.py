@@ -4,6 +4,7 @@ from math import inf
 
 import pytest
 
+from tests.unit.controllers.presence.snapshots import connected_presence
 from weave.api.presence import HostState
 from weave.controllers.presence import limits
 from weave.controllers.presence.core import PresenceCore, Probes
@@ -127,7 +128,7 @@ def test_nothing_is_scheduled_while_all_hosts_are_connected() -> None:
     assert (rig.core.deadline(), rig.core.is_probing, rig.core.snapshot()) == (
         inf,
         False,
-        Presence.of_connected(ME, [H2, H3]),
+        connected_presence(ME, [H2, H3]),
     )
 
 

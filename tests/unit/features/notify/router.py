@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 from store import MemoryStore
-from weave.controllers.presence.view import Presence
+from tests.unit.controllers.presence.snapshots import connected_presence
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure
 from weave.features.notify.controller import NetworkView, NotifyController
@@ -27,7 +27,7 @@ class FakeNotifyLoader:
         mesh: Any = self
         unused: Any = None
         network = NetworkView(
-            presence=lambda: Presence.of_connected(PEER),
+            presence=lambda: connected_presence(PEER),
             nicknames=lambda: {PEER: "h1"},
             drained_peers=tuple,
             observe=unused,

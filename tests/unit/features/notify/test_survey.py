@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from tests.unit.api.fake import SERVICE
+from tests.unit.controllers.presence.snapshots import connected_presence
 from tests.unit.features.notify.observations import container, crash, endpoint, observe
 from weave.api import codes
 from weave.api.diagnosis.findings import NETWORK, Finding, Qualifier, Scope, Subject
-from weave.controllers.presence.view import Presence
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations, IngressProbe
 from weave.features.notify.gossip import Absence, Incident
 from weave.features.notify.messages import describe_fault
@@ -50,7 +50,7 @@ EXPIRED = replace(
 
 
 def survey(*findings: Finding, lost: PeerName | None = None, absences=None, **inputs) -> Survey:
-    presence = Presence.of_connected(P1, NICKNAMES.keys() - {lost})
+    presence = connected_presence(P1, NICKNAMES.keys() - {lost})
     return build_survey(observe(NICKNAMES, presence, findings, **inputs), absences or {})
 
 
@@ -82,7 +82,7 @@ def test_a_crash_names_the_sites_of_its_project() -> None:
 
 def test_an_absent_host_that_only_the_ring_names_is_a_fault_until_it_is_removed() -> None:
     hosts = select_watched_hosts({P1: "vps", P2: "forgotten"}, mesh_peers={P1}, ring_owners={P1, P3})
-    observed = observe(hosts, Presence.of_connected(P1, {P1}))
+    observed = observe(hosts, connected_presence(P1, {P1}))
     assert subjects(build_survey(observed, {})) == [Subject(Scope.REACHABILITY, P3)]
     assert build_survey(observed, {P3: Absence(is_removed=True)}).faults == {}
 
@@ -119,7 +119,7 @@ def test_an_unrelated_fault_hides_no_crash() -> None:
 def test_a_finding_is_recognised_by_its_container_and_not_by_its_words() -> None:
     hung = codes.SERVER_NOT_ACCEPTING.finding("home2", port=5432, container="shop/db", waiting=3)
     reported = [replace(hung, cause=name).affecting(f"{name}-of-home2") for name in ("db", "cache")]
-    presence = Presence.of_connected(P1, NICKNAMES.keys())
+    presence = connected_presence(P1, NICKNAMES.keys())
     errors = observe(NICKNAMES, presence, [crash("vps", "web"), *reported], [dependency(hung)]).evaluation.errors
     causes = [error.cause for error in errors if error.code == hung.code]
     assert causes == [f"shop/web does not reach shop/db: {hung.cause}", "cache"]
@@ -134,7 +134,7 @@ def test_two_hosts_with_one_nickname_are_two_subjects() -> None:
     twins = {P1: "vps", P2: "twin", P3: "twin"}
     running = [endpoint(P2, "home2"), endpoint(P3, "office1")]
     crashes = [replace(crash(host), host="twin") for host in ("home2", "office1")]
-    observed = observe(twins, Presence.of_connected(P1, twins.keys()), crashes, Endpoints=running)
+    observed = observe(twins, connected_presence(P1, twins.keys()), crashes, Endpoints=running)
     assert [error.subject.peer for error in observed.evaluation.errors] == [P2, P3]
 
 

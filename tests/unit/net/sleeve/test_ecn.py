@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.unit.net.sleeve.ends import FRAME_MOST, MTU, Clock, End
-from tests.unit.net.sleeve.wires import fragments_of, split
+from tests.unit.net.sleeve.wires import encrypt_batch, fragments_of, split
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_SEGMENT
 from weave.net.sleeve.io.pktinfo import CONTROL_BYTES, encode_ecn, to_ancillary_data
 from weave.net.sleeve.io.receiver import NOT_ECT_DROPPED
@@ -63,7 +63,7 @@ class Link:
         session = receive_state.session
         counter, total = session.allocate_counter(), fragments_of(len(plain) + TAG_BYTES, MTU)
         headers = [session.fragment_header(counter, total, index) for index in range(total)]
-        return split(headers, session.encrypt_batch(counter, total, plain), MTU)
+        return split(headers, encrypt_batch(session, counter, total, plain), MTU)
 
     def deliver(self, *bursts: tuple[int, list[bytes]]) -> list[bytes]:
         """Send each burst of datagrams with its outer ECN field, and return the frames that reach the bridge."""

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.unit.net.sleeve.ends import MTU, Clock, End
 from tests.unit.net.sleeve.udp_frames import ALONE, TCP, UDP, checksum, frame, unit
-from tests.unit.net.sleeve.wires import fragments_of, split
+from tests.unit.net.sleeve.wires import encrypt_batch, fragments_of, split
 from weave.net.sleeve.io.merging import coalesced_frames
 from weave.net.sleeve.limits import MAX_BATCH, MAX_SEGMENTS
 from weave.net.sleeve.protocol.wire import TAG_BYTES, SleeveError, frames_of
@@ -45,7 +45,7 @@ class Native:
         session, size = peer.current_session.session, peer.mtu_search.datagram_size
         counter, total = session.allocate_counter(), fragments_of(len(plain) + TAG_BYTES, size)
         headers = [session.fragment_header(counter, total, index) for index in range(total)]
-        for datagram in split(headers, session.encrypt_batch(counter, total, plain), size):
+        for datagram in split(headers, encrypt_batch(session, counter, total, plain), size):
             self.a.sockets.send(datagram, self.b.address)
         self.b.frames.clear()
         self.clock.run([self.b], lambda: bool(self.b.frames))

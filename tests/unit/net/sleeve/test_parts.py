@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.unit.net.sleeve.wires import PSK, key_pair
+from tests.unit.net.sleeve.wires import PSK, encrypt_batch, key_pair
 from weave.errors import RemoteError
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.messages import (
@@ -405,7 +405,7 @@ def pair() -> tuple[SleeveSession, SleeveSession]:
 
 def test_units_and_control_have_nonces_of_their_own_under_one_key() -> None:
     a, b = pair()
-    sealed = a.encrypt_batch(a.allocate_counter(), 1, b"frame")
+    sealed = encrypt_batch(a, a.allocate_counter(), 1, b"frame")
     control = a.encrypt_control(b"frame")
     assert sealed != control[16:]
     assert b.decrypt_batch(0, 1, sealed) == b"frame"
@@ -414,7 +414,7 @@ def test_units_and_control_have_nonces_of_their_own_under_one_key() -> None:
 
 def test_the_number_of_fragments_is_authenticated() -> None:
     a, b = pair()
-    sealed = a.encrypt_batch(a.allocate_counter(), 2, b"frame")
+    sealed = encrypt_batch(a, a.allocate_counter(), 2, b"frame")
     with pytest.raises(SleeveError):
         b.decrypt_batch(0, 3, sealed)
     with pytest.raises(SleeveError):
@@ -424,7 +424,7 @@ def test_the_number_of_fragments_is_authenticated() -> None:
 
 def test_what_came_once_does_not_come_again() -> None:
     a, b = pair()
-    sealed, control = a.encrypt_batch(a.allocate_counter(), 1, b"frame"), a.encrypt_control(b"word")
+    sealed, control = encrypt_batch(a, a.allocate_counter(), 1, b"frame"), a.encrypt_control(b"word")
     b.decrypt_batch(0, 1, sealed)
     b.decrypt_control(control)
     with pytest.raises(SleeveError, match="twice"):

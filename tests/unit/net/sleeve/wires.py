@@ -15,6 +15,7 @@ from weave.net.sleeve.effects import Effect, ReportPathChange, RetransmitBatches
 from weave.net.sleeve.model import PeerConfig
 from weave.net.sleeve.peer import Peer, SessionReceiveState
 from weave.net.sleeve.protocol.keys import sleeve_psk
+from weave.net.sleeve.protocol.session import SleeveSession, data_nonce
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, Address, DatagramType, Key, SleeveError
 from weave.noise.keys import KeyPair
 
@@ -62,7 +63,7 @@ class Host:
         assert there.address is not None
         session = there.current_session.session
         counter, total = session.allocate_counter(), fragments_of(len(plain) + 16, there.mtu_search.datagram_size)
-        sealed = session.encrypt_batch(counter, total, plain)
+        sealed = encrypt_batch(session, counter, total, plain)
         room = there.mtu_search.datagram_size - HEADER_BYTES
         datagrams = [
             session.fragment_header(counter, total, index) + sealed[index * room : (index + 1) * room]
@@ -199,3 +200,8 @@ class Net:
 
     def established(self, name: str, peer: str) -> bool:
         return self.hosts[name].core.peers[peer].is_established
+
+
+def encrypt_batch(session: SleeveSession, counter: int, total: int, plaintext: bytes) -> bytes:
+    """Encrypt a whole frame batch."""
+    return session.encryptor.encrypt(data_nonce(counter), plaintext, session.fragment_header(counter, total))

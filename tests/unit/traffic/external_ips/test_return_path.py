@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from weave.controllers.presence.view import Presence
+from tests.unit.controllers.presence.snapshots import connected_presence
 from weave.model.names import PeerName
 from weave.traffic.external_ips.return_path import IngressHostTracker
 
 H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
-ALL_UP = Presence.of_connected(H3, (H1, H2))
+ALL_UP = connected_presence(H3, (H1, H2))
 ROUTER_DOWN = replace(ALL_UP, connected=frozenset({H2, H3}))
 HOST_DOWN = replace(ROUTER_DOWN, carrying=frozenset({H2, H3}))
 

@@ -11,13 +11,13 @@ import pytest
 import trio
 
 from store import MemoryStore
+from tests.unit.controllers.presence.snapshots import connected_presence
 from tests.unit.mesh.loopback import make_service
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.diagnosis.severity import is_broken
 from weave.controllers.component import start_component_tasks
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S
 from weave.dns.records.record_store import RecordStore
 from weave.errors import LocalError
@@ -82,7 +82,7 @@ class Host:
             lambda: [service],
             list_external_ips=lambda: {"edge": [ip_address("192.0.2.50")]},
             mesh=mesh,
-            presence=SimpleNamespace(current=Presence.of_connected(me), on_changed=Hook()),
+            presence=SimpleNamespace(current=connected_presence(me), on_changed=Hook()),
             networks=SimpleNamespace(network_map=NetworkMap(), on_changed=Hook(), find_nickname=str),
             datapath=SimpleNamespace(underlay_addresses=tuple, foreign_container_subnets=list, host_addresses=dict),
             name_registrar=SimpleNamespace(record_store=self.records, is_enabled=True),

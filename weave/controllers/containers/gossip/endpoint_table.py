@@ -75,10 +75,6 @@ class EndpointTable:
             if any(packed == interface_address.packed for interface_address in endpoint.addresses)
         ]
 
-    def find_by_mac(self, mac: str) -> Endpoint | None:
-        """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
-        return self._effective_endpoint_by_mac.get(mac)
-
     def has_mac_or_ip_conflict(self, endpoint: Endpoint) -> bool:
         """Return whether a remote endpoint in the table has the same MAC as `endpoint`, or one of its IPs."""
         return endpoint.mac in self._effective_endpoint_by_mac or any(

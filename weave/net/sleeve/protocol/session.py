@@ -124,10 +124,6 @@ class SleeveSession:
         """Return a fragment's header. The first fragment's header is the associated data of the AEAD."""
         return HEADER.pack(DatagramType.DATA, total, index, self.remote_index, counter)
 
-    def encrypt_batch(self, counter: int, total: int, plaintext: bytes) -> bytes:
-        """Encrypt a whole frame batch."""
-        return self.encryptor.encrypt(data_nonce(counter), plaintext, self.fragment_header(counter, total))
-
     def decrypt_batch(self, counter: int, total: int, ciphertext: bytes) -> bytes:
         """Decrypt a frame batch; raise `SleeveError` if it is a duplicate, too old or not authentic."""
         if not self.replay_window.is_new(counter):

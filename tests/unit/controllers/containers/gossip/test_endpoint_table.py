@@ -53,7 +53,7 @@ def test_a_reachable_peer_wins_an_address_over_an_unreachable_peer():
 def test_of_two_claims_of_a_mac_that_of_a_reachable_peer_counts():
     gone, owner = endpoint(PEERS[0], "aa", "10.32.0.1"), endpoint(PEERS[1], "aa", "10.32.0.2")
     table = table_of(gone, owner, reachable=[owner.peer])
-    assert (list(table.endpoints()), table.find_by_mac(gone.mac), table.mac_conflict_count) == ([owner], owner, 1)
+    assert (list(table.endpoints()), table.mac_conflict_count) == ([owner], 1)
     table.put(owner.peer, owner.mac, None)
     assert list(table.endpoints()) == [gone]
 

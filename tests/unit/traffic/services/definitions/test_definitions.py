@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.controllers.presence.snapshots import connected_presence
 from weave.api.errors import Conflict, NotFound
 from weave.api.traffic.services import ServiceSpec, parse_service_label
 from weave.api.traffic.via import forwarder_selector
 from weave.controllers.hosts.directory import HostDirectory
 from weave.controllers.lww import VersionedValue
-from weave.controllers.presence.view import Presence
 from weave.errors import LocalError
 from weave.mesh.views import PeerView
 from weave.model.addresses import parse_address, parse_ip_interface
@@ -115,7 +115,7 @@ def peer_view(nickname: str, features: Mapping[str, object]) -> PeerView:
 def require_hosts(spec: ServiceSpec, present: ServiceSpec | None, peers: list[PeerView]) -> None:
     directory = HostDirectory({})
     directory.merge_peer_records(peers)
-    directory.update_matches(Presence.of_connected(peers[0].name, (peer.name for peer in peers if peer.reachable)))
+    directory.update_matches(connected_presence(peers[0].name, (peer.name for peer in peers if peer.reachable)))
     require_capable_hosts(spec, present, peers, directory)
 
 

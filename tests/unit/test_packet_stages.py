@@ -1,7 +1,7 @@
 """The stages partition the base chains."""
 
+from scripts.packet_stages import STAGES, stage_of
 from weave.nft.hooks import BASE_CHAINS
-from weave.nft.stages import STAGES, stage_of
 
 
 def test_each_chain_has_one_stage_and_each_stage_has_a_chain() -> None:
