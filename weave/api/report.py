@@ -347,7 +347,7 @@ class FeatureRows(TypedDict, total=False):
     WeaveNetDNS: str
     """The IP of Docker's bridge, if the router serves DNS there for the containers of Weave Net."""
     Replacements: list[ReplacementReport]
-    """The Docker containers that are being replaced. Absent without Docker, and in a router of 3.1.0."""
+    """The Docker containers that are being replaced. Absent without Docker."""
     PermanentIPs: dict[str, list[str]]
     """The IPs that DNS has for each container name of this host, also for a removed one. Absent like `Replacements`."""
     Revoked: list[str]

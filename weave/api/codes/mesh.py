@@ -215,8 +215,8 @@ ROUTER_MUST_RESTART = Risk(
 ROUTER_OUTDATED = Failure(
     "router-outdated",
     "router",
-    "{host} runs an unsupported version of weave, older than 3.1.0, and may not enforce the network's policies",
-    remedy="upgrade weave on {host} to 3.1.0",
+    "{host} runs an unsupported version of weave, older than 4.0.0, and may not enforce the network's policies",
+    remedy="upgrade weave on {host} to 4.0.0",
 )
 CONNECTIONS_DENIED = Note(
     "connections-denied",

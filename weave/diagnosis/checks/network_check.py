@@ -55,8 +55,8 @@ from weave.diagnosis.trace.messages import (
 from weave.diagnosis.trace.path import TracedFlow
 from weave.errors import WeaveError
 from weave.mesh.service import MeshService
-from weave.mesh.views import PeerView
 from weave.model.names import PeerName, disambiguate_nicknames
+from weave.model.versions import is_too_old
 from weave.system.concurrency import gather
 from weave.wire import Plain, expect_list, expect_str
 
@@ -352,9 +352,9 @@ class NetworkChecker:
         return _RemoteResults(responses, sorted(missing), sorted(must_restart))
 
     def _list_outdated_hosts(self) -> dict[PeerName, str]:
-        """Return the older hosts that no handshake has refused: those behind a 3.1.0 router, or in another cluster."""
+        """Return the older hosts that no handshake has refused: those behind a 4.0.0 router, or in another cluster."""
         meshes = filter(None, (self._mesh, self._mesh.inter_cluster_mesh))
-        peers = [peer for mesh in meshes for peer in mesh.core.peers() if peer.reachable and _is_outdated(peer)]
+        peers = [peer for mesh in meshes for peer in mesh.core.peers() if peer.reachable and is_too_old(peer.version)]
         return disambiguate_nicknames({peer.name: peer.nickname for peer in peers}, reachable=())
 
     async def _query_host(self, peer: PeerName, host: str, *, probes_workloads: bool) -> HostCheckResponse:
@@ -387,11 +387,6 @@ class NetworkChecker:
             **encode_findings(sort_by_severity([*findings, *batch.failures]), with_untested=probes_workloads),
             **encode_host_settings(settings),
         }
-
-
-def _is_outdated(peer: PeerView) -> bool:
-    """Return whether a router is older than 3.1.0. The first release was 3.0.0.dev0."""
-    return peer.version.startswith("3.0.")
 
 
 def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:
