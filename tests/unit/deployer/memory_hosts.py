@@ -13,10 +13,11 @@ from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
 
+from weave.deployer.compose.data.moves import Storage, Survey, extend_probes
 from weave.deployer.compose.deployment import Deployment, Target
 from weave.deployer.compose.images.resolver import ImageRequest
-from weave.deployer.compose.moves import Storage, Survey, extend_probes
-from weave.deployer.compose.plan import Intent, select_rollback
+from weave.deployer.compose.planning.plan import Intent, select_rollback
+from weave.deployer.compose.planning.updates import Method, Update
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.release import Release, parse_release
 from weave.deployer.compose.state import (
@@ -30,7 +31,6 @@ from weave.deployer.compose.state import (
     format_record,
     parse_record,
 )
-from weave.deployer.compose.updates import Method, Update
 from weave.errors import EnvironmentFailure
 
 IMAGES = {"store": {"/data"}, "store2": {"/other"}}

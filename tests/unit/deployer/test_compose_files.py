@@ -11,10 +11,10 @@ from typing import NamedTuple
 import pytest
 
 from tests.unit.deployer.conftest import COMPOSE, COMPOSE_5, NEEDS_COMPOSE, install_compose, write
-from weave.deployer.compose import copies
-from weave.deployer.compose.copies import Bundler, Entry
+from weave.deployer.compose.files import copies
+from weave.deployer.compose.files.copies import Bundler, Entry
+from weave.deployer.compose.files.source import find_source
 from weave.deployer.compose.project import Model, parse_project, require_deployable, select_active
-from weave.deployer.compose.source import find_source
 from weave.deployer.compose.state import Attributes
 from weave.errors import LocalError
 

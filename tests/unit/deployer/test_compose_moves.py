@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.deployer.memory_hosts import Killed, MemoryWorld, service
-from weave.deployer.compose.moves import Move, Storage, Survey, list_refusals
+from weave.deployer.compose.data.moves import Move, Storage, Survey, list_refusals
 from weave.deployer.compose.state import EMPTY, FILLED, MISSING
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 

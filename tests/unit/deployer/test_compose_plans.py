@@ -10,8 +10,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.unit.deployer.memory_hosts import SITE, Killed, MemoryWorld, service
-from weave.deployer.compose.data_guard import compare_writable_files
-from weave.deployer.compose.health import Goal, Verdict, evaluate
+from weave.deployer.compose.data.data_guard import compare_writable_files
+from weave.deployer.compose.planning.health import Goal, Verdict, evaluate
 from weave.deployer.compose.release import Release
 from weave.deployer.compose.state import MISSING, Container, HostState, Record
 from weave.errors import EnvironmentFailure, LocalError, WeaveError

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.deployer.compose import restrictions
+from weave.deployer.compose.planning import restrictions
 from weave.deployer.compose.project import Project
 from weave.deployer.compose.state import HostState
 

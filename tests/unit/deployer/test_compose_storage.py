@@ -7,9 +7,9 @@ import pytest
 
 from tests.unit.deployer.conftest import write
 from tests.unit.deployer.file_trees import describe_tree, fill_tree
-from weave.deployer.compose.moves import Storage
+from weave.deployer.compose.data.moves import Storage
+from weave.deployer.compose.data.storage import Disk
 from weave.deployer.compose.state import FILLED, MISSING
-from weave.deployer.compose.storage import Disk
 from weave.deployer.ssh import OperatorShell
 from weave.errors import EnvironmentFailure
 from weave.lab.userns import is_privileged

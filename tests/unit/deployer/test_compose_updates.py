@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.deployer.memory_hosts import service
-from weave.deployer.compose.handovers import Handover
-from weave.deployer.compose.plan import Intent, Remove, Start, make_plan
+from weave.deployer.compose.planning.handovers import Handover
+from weave.deployer.compose.planning.plan import Intent, Remove, Start, make_plan
+from weave.deployer.compose.planning.updates import Method, Update, add_start_intervals
 from weave.deployer.compose.release import Release, parse_release
 from weave.deployer.compose.state import Container, HostState, Image, Record
-from weave.deployer.compose.updates import Method, Update, add_start_intervals
 
 SITE = {"labels": {"weave.site": "shop.example.com 80"}, "networks": {"default": None}}
 START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}

@@ -12,18 +12,20 @@ from weave.api.text.formatting import align_columns
 from weave.api.text.suggestions import suggest_similar_name
 from weave.api.traffic.sites import ProxyType
 from weave.cli.common import GroupWithSuggestions
-from weave.deployer.compose import monitor, moves, preconditions, restrictions
-from weave.deployer.compose.copies import Bundler
+from weave.deployer.compose import monitor
+from weave.deployer.compose.data import moves
+from weave.deployer.compose.data.local_registry import LocalRegistry
 from weave.deployer.compose.deployment import Deployment, States, Target, explain_unreachable
+from weave.deployer.compose.files.copies import Bundler
+from weave.deployer.compose.files.host_file import LocalPath
+from weave.deployer.compose.files.source import Source, find_source
 from weave.deployer.compose.host import ProjectHost
-from weave.deployer.compose.host_file import LocalPath
 from weave.deployer.compose.images.builder import Builder, select_builders
-from weave.deployer.compose.local_registry import LocalRegistry
-from weave.deployer.compose.plan import Intent, select_rollback
+from weave.deployer.compose.planning import preconditions, restrictions
+from weave.deployer.compose.planning.plan import Intent, select_rollback
 from weave.deployer.compose.project import Project, require_deployable, select_active
 from weave.deployer.compose.release import Release
 from weave.deployer.compose.scripts import load_script
-from weave.deployer.compose.source import Source, find_source
 from weave.deployer.ssh import connect
 from weave.errors import EnvironmentFailure, LocalError
 

@@ -16,19 +16,20 @@ from weave.api.diagnosis.check import CheckReport
 from weave.api.diagnosis.severity import BROKEN
 from weave.api.networks import NetworkReport
 from weave.api.text.check import format_finding
-from weave.deployer.compose import data_guard, health, moves, places, preconditions
-from weave.deployer.compose.copies import MAX_FILES, Entry
-from weave.deployer.compose.data_guard import Risk
+from weave.deployer.compose.data import data_guard, moves, places
+from weave.deployer.compose.data.data_guard import Risk
+from weave.deployer.compose.data.local_registry import LocalRegistry
+from weave.deployer.compose.data.mover import Mover
+from weave.deployer.compose.data.moves import Move
 from weave.deployer.compose.executor import Executor
+from weave.deployer.compose.files.copies import MAX_FILES, Entry
 from weave.deployer.compose.host import ProjectHost
 from weave.deployer.compose.images import pruning, transfer
 from weave.deployer.compose.images.builder import Builder
 from weave.deployer.compose.images.pins import as_adopted
 from weave.deployer.compose.images.resolver import ImagePlan, ImageRequest, ImageStep, plan_images
-from weave.deployer.compose.local_registry import LocalRegistry
-from weave.deployer.compose.mover import Mover
-from weave.deployer.compose.moves import Move
-from weave.deployer.compose.plan import (
+from weave.deployer.compose.planning import health, preconditions
+from weave.deployer.compose.planning.plan import (
     CreateNetwork,
     Intent,
     Plan,

@@ -6,17 +6,17 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import assert_never
 
-from weave.deployer.compose import health
-from weave.deployer.compose.copies import Entry, pack_release
-from weave.deployer.compose.handovers import Handover
-from weave.deployer.compose.health import Goal
+from weave.deployer.compose.data.mover import Mover
+from weave.deployer.compose.data.moves import Move
+from weave.deployer.compose.files.copies import Entry, pack_release
 from weave.deployer.compose.host import ProjectHost
-from weave.deployer.compose.mover import Mover
-from weave.deployer.compose.moves import Move
-from weave.deployer.compose.plan import Await, CreateNetwork, Plan, Remove, SetProxy, Start, Step, Upload
+from weave.deployer.compose.planning import health
+from weave.deployer.compose.planning.handovers import Handover
+from weave.deployer.compose.planning.health import Goal
+from weave.deployer.compose.planning.plan import Await, CreateNetwork, Plan, Remove, SetProxy, Start, Step, Upload
+from weave.deployer.compose.planning.updates import Method, Update
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.state import HostState
-from weave.deployer.compose.updates import Method, Update
 from weave.errors import EnvironmentFailure
 from weave.system.progress import show_progress
 

@@ -25,8 +25,10 @@ from typing import Any
 from weave.api.diagnosis.check import CheckReport
 from weave.api.replacements import Phase
 from weave.api.traffic.sites import ProxyReport
-from weave.deployer.compose.host_file import list_file_uses
+from weave.deployer.compose.data.storage import Disk
+from weave.deployer.compose.files.host_file import list_file_uses
 from weave.deployer.compose.images.pins import canonicalize, parse_image
+from weave.deployer.compose.planning.updates import Update
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release, as_path, is_path, parse_release
 from weave.deployer.compose.scripts import LOG_LINES, load_script
@@ -41,8 +43,6 @@ from weave.deployer.compose.state import (
     parse_container,
     parse_record,
 )
-from weave.deployer.compose.storage import Disk
-from weave.deployer.compose.updates import Update
 from weave.deployer.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
 

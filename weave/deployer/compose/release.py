@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, TypedDict
 
-from weave.deployer.compose.host_file import COPIES, DIGEST_LABEL, list_file_uses, list_resources
+from weave.deployer.compose.files.host_file import COPIES, DIGEST_LABEL, list_file_uses, list_resources
 from weave.deployer.compose.project import Model, unescape
 from weave.model.containers.deployments import scale_of
 

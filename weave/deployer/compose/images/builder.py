@@ -15,11 +15,11 @@ from typing import IO
 
 import click
 
+from weave.deployer.compose.files.source import Source
 from weave.deployer.compose.images.archive import Archive, explain_missing_layers
 from weave.deployer.compose.images.pins import canonicalize, parse_image
 from weave.deployer.compose.images.resolver import ImageRequest
 from weave.deployer.compose.project import Project, add_dependencies
-from weave.deployer.compose.source import Source
 from weave.deployer.compose.state import PLATFORM, Image
 from weave.deployer.ssh import CHUNK_BYTES, LONG_STEP_TIMEOUT_S, Host
 from weave.errors import EnvironmentFailure

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import assert_never
 
 from weave.api.text.formatting import format_size
-from weave.deployer.compose.copies import pack_release
+from weave.deployer.compose.files.copies import pack_release
 from weave.deployer.compose.host import ProjectHost
 from weave.deployer.compose.images.archive import Archive, count_common_layers
 from weave.deployer.compose.images.builder import Builder

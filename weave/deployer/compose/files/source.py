@@ -15,7 +15,7 @@ from typing import Any
 import click
 from yaml import YAMLError
 
-from weave.deployer.compose import dialect
+from weave.deployer.compose.files import dialect
 from weave.deployer.compose.project import Model, Project, parse_project, unescape
 from weave.errors import EnvironmentFailure, LocalError
 from weave.system.text_files import decode_text, read_file

@@ -7,8 +7,7 @@ from functools import cached_property
 from hashlib import sha256
 from pathlib import PurePath
 
-from weave.deployer.compose.host_file import LocalPath, PathIndex, list_file_uses
-from weave.deployer.compose.places import (
+from weave.deployer.compose.data.places import (
     Places,
     is_anonymous,
     is_gone,
@@ -18,6 +17,7 @@ from weave.deployer.compose.places import (
     list_retired,
     overlaps_any,
 )
+from weave.deployer.compose.files.host_file import LocalPath, PathIndex, list_file_uses
 from weave.deployer.compose.release import Release, as_path, is_copy, is_data_mount
 from weave.deployer.compose.state import FILLED, MISSING, HostState, Place
 

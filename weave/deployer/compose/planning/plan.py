@@ -12,17 +12,18 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.api.networks import NetworkReport
-from weave.deployer.compose import data_guard, moves, places, preconditions
-from weave.deployer.compose.data_guard import Guard, Risk
-from weave.deployer.compose.handovers import Handover, list_handovers
-from weave.deployer.compose.health import Goal
-from weave.deployer.compose.host_file import LocalPath
-from weave.deployer.compose.moves import Move
-from weave.deployer.compose.places import Places
+from weave.deployer.compose.data import data_guard, moves, places
+from weave.deployer.compose.data.data_guard import Guard, Risk
+from weave.deployer.compose.data.moves import Move
+from weave.deployer.compose.data.places import Places
+from weave.deployer.compose.files.host_file import LocalPath
+from weave.deployer.compose.planning import preconditions
+from weave.deployer.compose.planning.handovers import Handover, list_handovers
+from weave.deployer.compose.planning.health import Goal
+from weave.deployer.compose.planning.updates import Method, Update, add_start_intervals, plan_addition, plan_update
 from weave.deployer.compose.project import Model, add_dependencies
 from weave.deployer.compose.release import Release, as_path
 from weave.deployer.compose.state import HostState, Place, Record, Registry
-from weave.deployer.compose.updates import Method, Update, add_start_intervals, plan_addition, plan_update
 from weave.errors import LocalError
 
 _GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}

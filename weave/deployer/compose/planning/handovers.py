@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
 
+from weave.deployer.compose.planning.updates import can_inherit_ips
 from weave.deployer.compose.release import Release
 from weave.deployer.compose.state import HostState
-from weave.deployer.compose.updates import can_inherit_ips
 
 
 @dataclass(frozen=True, slots=True)

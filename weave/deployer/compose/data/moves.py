@@ -11,8 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from weave.api.text.formatting import format_size
-from weave.deployer.compose.host_file import LocalPath
-from weave.deployer.compose.places import (
+from weave.deployer.compose.data.places import (
     Places,
     contains,
     is_gone,
@@ -22,6 +21,7 @@ from weave.deployer.compose.places import (
     list_retired,
     overlaps_any,
 )
+from weave.deployer.compose.files.host_file import LocalPath
 from weave.deployer.compose.release import Release, as_path, is_path
 from weave.deployer.compose.state import FILLED, MISSING, HostState, Place, Status
 from weave.errors import LocalError

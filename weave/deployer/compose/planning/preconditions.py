@@ -5,8 +5,8 @@ from itertools import product
 
 from weave.api.monitoring.workloads import endpoints_with_workloads
 from weave.api.networks import NetworkReport
-from weave.deployer.compose.host_file import LocalPath, list_file_uses, list_resources
-from weave.deployer.compose.places import Places
+from weave.deployer.compose.data.places import Places
+from weave.deployer.compose.files.host_file import LocalPath, list_file_uses, list_resources
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.release import Release, as_path, is_copy
 from weave.deployer.compose.state import MISSING, HostState

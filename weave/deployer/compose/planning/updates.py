@@ -12,7 +12,7 @@ from math import ceil
 
 from weave.api.traffic.services import LABEL
 from weave.api.traffic.sites import SITE_LABEL
-from weave.deployer.compose import places
+from weave.deployer.compose.data import places
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release
 from weave.deployer.compose.state import HostState

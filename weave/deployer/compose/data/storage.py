@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from dataclasses import replace
 from itertools import batched
 
-from weave.deployer.compose.moves import Storage, Survey
+from weave.deployer.compose.data.moves import Storage, Survey
 from weave.deployer.compose.scripts import load_script
 from weave.deployer.ssh import LONG_STEP_TIMEOUT_S, Host
 from weave.model.containers.labels import COMPOSE_PROJECT

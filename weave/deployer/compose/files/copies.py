@@ -12,14 +12,14 @@ from copy import copy
 from functools import cached_property
 from pathlib import Path, PurePath
 
-from weave.deployer.compose import host_file
+from weave.deployer.compose.files import host_file
+from weave.deployer.compose.files.host_file import FileUse, LocalPath, VariableFile
+from weave.deployer.compose.files.settings_files import list_settings_files
+from weave.deployer.compose.files.source import Source
 from weave.deployer.compose.host import format_model
-from weave.deployer.compose.host_file import FileUse, LocalPath, VariableFile
 from weave.deployer.compose.images.pins import without_pins
 from weave.deployer.compose.project import Project, unescape
 from weave.deployer.compose.release import Release, ServiceFacts, WritableFile
-from weave.deployer.compose.settings_files import list_settings_files
-from weave.deployer.compose.source import Source
 from weave.deployer.compose.state import Attributes
 from weave.errors import LocalError
 from weave.system.text_files import read_file

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from weave.deployer.compose.dialect import find_values, list_strings
-from weave.deployer.compose.source import EnvFiles, Source, load_documents
+from weave.deployer.compose.files.dialect import find_values, list_strings
+from weave.deployer.compose.files.source import EnvFiles, Source, load_documents
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,12 +14,12 @@ from threading import Event
 import click
 
 from weave.api.text.formatting import format_size
+from weave.deployer.compose.data.moves import Move, Storage, Survey, list_refusals
+from weave.deployer.compose.data.storage import Disk
 from weave.deployer.compose.host import ProjectHost
-from weave.deployer.compose.moves import Move, Storage, Survey, list_refusals
 from weave.deployer.compose.project import Model, unescape
 from weave.deployer.compose.release import Release, is_path
 from weave.deployer.compose.state import FILLED, HostState
-from weave.deployer.compose.storage import Disk
 from weave.deployer.ssh import OperatorShell
 from weave.errors import EnvironmentFailure
 from weave.model.containers.deployments import LEASE_S
