@@ -1,16 +1,21 @@
-"""Read Compose's YAML, and rewrite it so that it means the same to every Compose from 2.26 to 5. No I/O.
+"""Read Compose's output, and rewrite it so that it means the same to every Compose from 2.26 to 5. No I/O.
 
-Compose's JSON output is no alternative: it omits `models`, and a ulimit of 0.
+Only the JSON output has exact strings. The YAML output drops line breaks and indentation, and leaves long hexadecimal
+numbers unquoted.
 """
 
 import json
-from collections.abc import Callable, Collection, Iterator
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 import yaml
 from yaml.composer import Composer
 
 RESOURCE_SECTIONS = ("networks", "volumes", "configs", "secrets", "models")
+_MODELS_SECTION = re.compile(r"^models:\n(?:(?: .*)?\n)+", re.MULTILINE)
+_SPECIAL_IN_YAML = re.compile(r"[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
+"""JSON allows these characters in a string, whereas YAML rejects them, or folds them as line breaks."""
 
 
 class _SourceLoader(Composer, yaml.CBaseLoader):  # type: ignore[misc]  # PyYAML has no types
@@ -27,23 +32,32 @@ class _SourceLoader(Composer, yaml.CBaseLoader):  # type: ignore[misc]  # PyYAML
         return super().compose_node(parent, index)
 
 
-class _RenderedLoader(yaml.CSafeLoader):  # type: ignore[misc]  # PyYAML has no types
-    """Reads `=`, `<<` and dates as the strings that Compose means."""
-
-
-for _tag in ("value", "merge", "timestamp"):
-    _RenderedLoader.add_constructor(f"tag:yaml.org,2002:{_tag}", yaml.SafeLoader.construct_yaml_str)
-
-
 def load_source(text: str) -> Iterator[object]:
     """Yield the documents of an operator's file, with only strings, lists and dicts; raise `yaml.YAMLError`."""
     yield from yaml.load_all(text, _SourceLoader)
 
 
-def load_rendered(text: str) -> dict[str, Any]:
-    """Parse the output of `docker compose config`."""
-    model: dict[str, Any] = yaml.load(text, _RenderedLoader)  # noqa: S506  # a safe loader
-    return model
+def load_models(rendered_yaml: str) -> dict[str, Any]:
+    """Return the section `models`, which the JSON output omits up to Compose 5.5."""
+    section = _MODELS_SECTION.search(rendered_yaml)
+    if section is None:
+        return {}
+    models: dict[str, Any] = yaml.load(section[0], _SourceLoader)["models"]  # noqa: S506  # it builds only strings
+    for model in models.values():
+        if "context_size" in model:
+            model["context_size"] = int(model["context_size"])
+    return models
+
+
+def format_model(model: Mapping[str, Any]) -> str:
+    """Return the text of a Compose file: JSON that Compose's YAML parser reads exactly."""
+    text = json.dumps(model, indent=1, ensure_ascii=False)  # YAML has no surrogate pairs
+    return _SPECIAL_IN_YAML.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def list_container_specs(service: Mapping[str, Any]) -> list[Any]:
+    """Return a service and its `pre_start` hooks. Since Compose 5.6, a hook can have most keys of a service."""
+    return [service, *service.get("pre_start", ())]
 
 
 def find_values(node: object, key: str) -> list[object]:
@@ -79,22 +93,50 @@ def expand_env_files(model: dict[str, Any], home: str) -> str:
 
 
 def normalize(model: dict[str, Any], *, creates_host_path_by_default: Callable[[], bool]) -> None:
-    """Rewrite the services of a rendered model in place."""
-    services = model["services"].values()
-    binds = [mount["bind"] for service in services for mount in service.get("volumes", ()) if "bind" in mount]
+    """Rewrite a rendered model in place."""
+    for section in model.keys() & {"services", *RESOURCE_SECTIONS}:
+        model[section] = _unescape_keys(model[section])
+    for network in model.get("networks", {}).values():
+        _omit_empty(network, "ipam")
+    containers = [container for service in model["services"].values() for container in list_container_specs(service)]
+    binds = [mount["bind"] for container in containers for mount in container.get("volumes", ()) if "bind" in mount]
     if implicit := [bind for bind in binds if "create_host_path" not in bind]:
         default = creates_host_path_by_default()
         for bind in implicit:
             bind["create_host_path"] = default
-    for service in services:
-        service.pop("label_file", None)  # Compose has merged it into the labels
-        if service.get("memswap_limit") == "-1":
-            service["memswap_limit"] = -1
-        if "devices" in service:
-            service["devices"] = list(map(_shorten_device, service["devices"]))
-        for reference in (*service.get("configs", ()), *service.get("secrets", ())):
-            if isinstance(reference.get("mode"), str):
-                reference["mode"] = int(reference["mode"], 8)  # Compose 2.26 would read "0400" as decimal
+    for container in containers:
+        _normalize_container(container)
+
+
+def _normalize_container(container: dict[str, Any]) -> None:
+    container.pop("label_file", None)  # Compose has merged it into the labels
+    for key in ("command", "entrypoint"):
+        if container.get(key, ()) is None:
+            del container[key]
+    _omit_empty(container.get("deploy", {}), "placement", "resources")
+    for name, limit in container.get("ulimits", {}).items():
+        if isinstance(limit, dict):
+            container["ulimits"][name] = {"soft": 0, "hard": 0, **limit}  # the JSON output omits a 0
+    if container.get("memswap_limit") == "-1":
+        container["memswap_limit"] = -1
+    if "devices" in container:
+        container["devices"] = list(map(_shorten_device, container["devices"]))
+    for reference in (*container.get("configs", ()), *container.get("secrets", ())):
+        if isinstance(reference.get("mode"), str):
+            reference["mode"] = int(reference["mode"], 8)  # Compose 2.26 would read "0400" as decimal
+
+
+def _omit_empty(node: dict[str, Any], *keys: str) -> None:
+    for key in keys:
+        if node.get(key) == {}:
+            del node[key]
+
+
+def _unescape_keys(node: Any) -> Any:
+    """Undo the doubling of each `$` in keys, because Compose interpolates only values."""
+    if isinstance(node, dict):
+        return {key.replace("$$", "$"): _unescape_keys(value) for key, value in node.items()}
+    return list(map(_unescape_keys, node)) if isinstance(node, list) else node
 
 
 def _shorten_device(device: str | dict[str, str]) -> str:

@@ -9,10 +9,11 @@ import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import PurePath
 from typing import Any
 
+from weave.deployer.compose.dialect import list_container_specs
 from weave.deployer.compose.project import Model, Project, unescape
 from weave.errors import LocalError
 
@@ -45,7 +46,10 @@ class FileUse:
     source: str
     """The path as the Compose file has it."""
     slot: str
-    """Identifies the use within its service: a mount's target, `configs/KEY`, `secrets/KEY` or `seccomp`."""
+    """Identifies the use within its service: a mount's target, `configs/KEY`, `secrets/KEY` or `seccomp`.
+
+    The slot of a hook ends with the hook's number, as in `/data#1`.
+    """
     is_writable: bool = False
     creates_directory: bool = False
     """Docker creates the source if the host lacks it."""
@@ -72,23 +76,29 @@ class VariableFile:
 
 
 def list_file_uses(model: Model, services: Collection[str]) -> Iterator[FileUse]:
-    """Yield the bind mounts, and the files of the configs, secrets and seccomp profiles, of some services."""
+    """Yield the bind mounts, and the files of the configs, secrets and seccomp profiles, of services and hooks."""
     for name in services:
-        service = model["services"][name]
-        for mount in service.get("volumes", ()):
-            if mount["type"] == "bind":
-                yield FileUse(
-                    name,
-                    unescape(mount["source"]),
-                    unescape(mount["target"]),
-                    is_writable=not mount.get("read_only"),
-                    creates_directory=mount.get("bind", {}).get("create_host_path", True),
-                )
-        for section, reference, definition in _list_configs_and_secrets(model, service):
-            if "file" in definition:
-                yield FileUse(name, unescape(definition["file"]), f"{section}/{reference['source']}")
-        for match in filter(None, map(_SECCOMP.fullmatch, service.get("security_opt", ()))):
-            yield FileUse(name, unescape(match[1]), "seccomp")
+        service, *hooks = list_container_specs(model["services"][name])
+        yield from _list_container_uses(model, name, service)
+        for number, hook in enumerate(hooks, 1):
+            yield from (replace(use, slot=f"{use.slot}#{number}") for use in _list_container_uses(model, name, hook))
+
+
+def _list_container_uses(model: Model, name: str, container: Model) -> Iterator[FileUse]:
+    for mount in container.get("volumes", ()):
+        if mount["type"] == "bind":
+            yield FileUse(
+                name,
+                unescape(mount["source"]),
+                unescape(mount["target"]),
+                is_writable=not mount.get("read_only"),
+                creates_directory=mount.get("bind", {}).get("create_host_path", True),
+            )
+    for section, reference, definition in _list_configs_and_secrets(model, container):
+        if "file" in definition:
+            yield FileUse(name, unescape(definition["file"]), f"{section}/{reference['source']}")
+    for match in filter(None, map(_SECCOMP.fullmatch, container.get("security_opt", ()))):
+        yield FileUse(name, unescape(match[1]), "seccomp")
 
 
 def list_variable_files(model: Model, services: Collection[str]) -> set[VariableFile]:
@@ -96,7 +106,8 @@ def list_variable_files(model: Model, services: Collection[str]) -> set[Variable
     return {
         _parse_variable_file(reference, definition)
         for name in services
-        for _, reference, definition in _list_configs_and_secrets(model, model["services"][name])
+        for container in list_container_specs(model["services"][name])
+        for _, reference, definition in _list_configs_and_secrets(model, container)
         if "environment" in definition
     }
 
@@ -117,14 +128,15 @@ def _list_configs_and_secrets(model: Model, service: Model) -> Iterator[tuple[st
 
 
 def list_resources(service: Model) -> Iterator[tuple[str, str]]:
-    """Yield the section and the key of each network, volume, config, secret and model that a service uses."""
-    for section in ("networks", "models"):
-        yield from ((section, key) for key in service.get(section, ()))
-    for section in _FILE_SECTIONS:
-        yield from ((section, reference["source"]) for reference in service.get(section, ()))
-    for mount in service.get("volumes", ()):
-        if mount["type"] == "volume" and mount.get("source"):
-            yield "volumes", mount["source"]
+    """Yield the section and the key of each network, volume, config, secret and model of a service or its hooks."""
+    for container in list_container_specs(service):
+        for section in ("networks", "models"):
+            yield from ((section, key) for key in container.get(section, ()))
+        for section in _FILE_SECTIONS:
+            yield from ((section, reference["source"]) for reference in container.get(section, ()))
+        for mount in container.get("volumes", ()):
+            if mount["type"] == "volume" and mount.get("source"):
+                yield "volumes", mount["source"]
 
 
 def list_writable_sources(project: Project) -> set[str]:
@@ -172,8 +184,9 @@ def build_host_file(
     names = dict.fromkeys(project.placement[host])
     model: dict[str, Any] = {"services": {}}
     for name in names:
-        service = model["services"][name] = _cut_service(project.services[name], names, digests)
+        service = model["services"][name] = _cut_service(project.services[name], names)
         service["image"] = project.image_of(name)
+        _inherit_image(service)
         if name in active:
             service.pop("profiles", None)
         for section, key in list_resources(service):
@@ -182,39 +195,52 @@ def build_host_file(
                 definition = _add_default_driver(definition) if section == "networks" else definition
                 model.setdefault(section, {})[key] = definition
         definitions = []
-        for section, reference, definition in _list_configs_and_secrets(project.model, service):
-            definitions.append(_point_to_copy(reference, definition, digests))
-            model.setdefault(section, {})[reference["source"]] = definitions[-1]
+        for container in list_container_specs(service):
+            _mount_copies(container, digests)
+            for section, reference, definition in _list_configs_and_secrets(project.model, container):
+                definitions.append(_point_to_copy(reference, definition, digests))
+                model.setdefault(section, {})[reference["source"]] = definitions[-1]
         if definitions:
             digest = hashlib.sha256(json.dumps(definitions, sort_keys=True).encode()).hexdigest()
             service.setdefault("labels", {})[DIGEST_LABEL] = digest
-        _protect_extension_keys(service)
+        for container in list_container_specs(service):
+            _protect_extension_keys(container)
     return model
+
+
+def _inherit_image(service: dict[str, Any]) -> None:
+    """Remove the service's image from its hooks, so that the host's Compose gives them the pinned image."""
+    for hook in service.get("pre_start", ()):
+        if hook.get("image", service["image"]) == service["image"]:
+            hook.pop("image", None)
+            hook.pop("pull_policy", None)
 
 
 def _protect_extension_keys(service: dict[str, Any]) -> None:
     """Write labels and variables as a list if a name starts with `x-`, which in a mapping marks an extension."""
     for key in ("labels", "environment"):
         if any(name.startswith("x-") and name != DIGEST_LABEL for name in service.get(key, ())):
-            service[key] = [name if value is None else f"{name}={value}" for name, value in service[key].items()]
+            escaped = {name.replace("$", "$$"): value for name, value in service[key].items()}
+            service[key] = [name if value is None else f"{name}={value}" for name, value in escaped.items()]
 
 
-def _cut_service(
-    original: Model, local_services: Collection[str], digests: Mapping[str | VariableFile, str]
-) -> dict[str, Any]:
+def _cut_service(original: Model, local_services: Collection[str]) -> dict[str, Any]:
     service = {key: deepcopy(value) for key, value in original.items() if key not in ("build", "develop")}
     if service.get("pull_policy") == "build":
         del service["pull_policy"]
     dependencies = service.pop("depends_on", {})
     if local := {name: options for name, options in dependencies.items() if name in local_services}:
         service["depends_on"] = local
-    for mount in service.get("volumes", ()):
+    return service
+
+
+def _mount_copies(container: dict[str, Any], digests: Mapping[str | VariableFile, str]) -> None:
+    for mount in container.get("volumes", ()):
         if mount["type"] == "bind" and mount.get("read_only") and (digest := digests.get(unescape(mount["source"]))):
             mount["source"] = f"./{COPIES}/{digest}"
-    for index, option in enumerate(service.get("security_opt", ())):
+    for index, option in enumerate(container.get("security_opt", ())):
         if (match := _SECCOMP.fullmatch(option)) and (digest := digests.get(unescape(match[1]))):
-            service["security_opt"][index] = f"seccomp=./{COPIES}/{digest}"
-    return service
+            container["security_opt"][index] = f"seccomp=./{COPIES}/{digest}"
 
 
 def _point_to_copy(reference: dict[str, Any], definition: Model, digests: Mapping[str | VariableFile, str]) -> Model:

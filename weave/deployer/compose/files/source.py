@@ -75,6 +75,9 @@ class Source:
                     errors[name] = output.stderr.strip()
                 else:
                     _merge_sections(model, self._load(output))
+        if "models" not in model and any("models" in service for service in model["services"].values()):
+            output = render("--format=yaml", "--no-consistency", "--", *model["services"])
+            model["models"] = dialect.load_models(_require_success(output))
         dialect.normalize(model, creates_host_path_by_default=self._creates_host_path_by_default)
         placement = {
             host: tuple(name for name in names if name not in errors) for host, names in project.placement.items()
@@ -101,7 +104,7 @@ class Source:
         with tempfile.TemporaryDirectory() as directory:
             for depth, env_files in enumerate(reversed(includes)):
                 file = Path(directory, f"{depth}.json")
-                file.write_text(json.dumps(document))
+                file.write_text(dialect.format_model(document))
                 document = {"include": [{"path": _escape(file), "env_file": list(map(_escape, env_files))}]}
             model = self._render_document(document)
         return list(map(unescape, model["services"]["variables"]["command"]))
@@ -128,15 +131,15 @@ class Source:
 
     def _render_document(self, document: Model) -> Model:
         options = ["--file=-", "--project-name=variables", f"--project-directory={self.directory}"]
-        return self._load(self._run_config(options, stdin=json.dumps(document)))
+        return self._load(self._run_config(options, stdin=dialect.format_model(document)))
 
     def _load(self, output: subprocess.CompletedProcess[str]) -> dict[str, Any]:
-        return {"services": {}, **dialect.load_rendered(_require_success(output))}
+        return {"services": {}, **json.loads(_require_success(output))}
 
     def _run_config(self, options: Sequence[str], *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         try:
             return subprocess.run(
-                [*self._add_options(options), "config", "--no-path-resolution", *arguments],
+                [*self._add_options(options), "config", "--no-path-resolution", "--format=json", *arguments],
                 input=stdin,
                 capture_output=True,
                 encoding="utf-8",

@@ -122,7 +122,10 @@ def with_pins(release: Release, pins: Mapping[str, Pin]) -> Release:
     for name, pin in pins.items():
         policy = read_pull_policy(services[name])
         source = {"name": pin.name, "digest": pin.digest, "is_built": pin.is_built, "pull_policy": policy}
-        services[name] = {**services[name], "image": pin.tag, "pull_policy": "never", PIN_KEY: source}
+        # A hook has no pull policy of its own, so Compose would not pull a hook's other image either.
+        pulls_for_hook = policy != "never" and any("image" in hook for hook in services[name].get("pre_start", ()))
+        pinned = {"image": pin.tag, "pull_policy": "missing" if pulls_for_hook else "never", PIN_KEY: source}
+        services[name] = {**services[name], **pinned}
     return replace(release, model={**release.model, "services": services})
 
 
