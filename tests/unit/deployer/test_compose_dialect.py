@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.deploy import edits
 from tests.unit.deployer.compose_schema import read_service_keys
 from tests.unit.deployer.conftest import COMPOSE, COMPOSE_5, NEEDS_COMPOSE, install_compose, write
 from weave.deployer.compose import host_file, support
@@ -131,3 +132,7 @@ def test_an_ignored_option_is_named(project: Path, tmp_path: Path, keys: Model, 
 def test_an_unknown_top_level_key_is_named() -> None:
     (line,) = support.list_ignored_options(Project({"name": "shop", "jobs": {}, "x-own": 1}, {}))
     assert "`jobs`" in line
+
+
+def test_the_differential_test_edits_each_service_key_or_says_why_not() -> None:
+    assert sorted([*edits.list_values(1, ""), *edits.UNTESTED_KEYS]) == sorted(read_service_keys(COMPOSE_5))
