@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from weave.deployer.compose.dialect import format_model
+from weave.deployer.compose.files.dialect import format_model
 
 UNTESTED_KEYS = {
     "build": "needs a daemon of the operator's; test_images.py builds",
@@ -31,7 +31,7 @@ UNTESTED_KEYS = {
     "use_api_socket": "would copy the machine's registry credentials into a container",
 }
 TEXTS = (
-    *("plain", "0x00112233445566778899aabbccddeeff", "0400", "1e3", "no", "2001-01-01", "a $b ${c}", "it's \"a\" \\n"),
+    *("plain", "0x00112233445566778899aabbccddeeff", "0400", "1e3", "no", "2001-01-01", "a $b ${c}", 'it\'s "a" \\n'),
     *("\n    indented\n  less\n", "\ttab\r\n", "é\x85\u2028😀"),
 )
 IMAGES = ("app:1", "app:2")

@@ -26,7 +26,8 @@ from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker"), pytest.mark.timeout(1200)]
 TWIN = "twin"
-OWN_LABELS = ("com.docker.compose.", "x-weave.", "versions")
+OWN_LABELS = ("com.docker.compose.", "x-weave.", "#extensions", "versions")
+"""Compose 5 turns weave's label `x-weave.files` into `#extensions`."""
 INJECTED = ("/run/secrets/", "/mnt/config")
 """Compose writes some of these files into a container, whereas weave mounts them. Their contents are compared."""
 type Row = Mapping[str, Any]

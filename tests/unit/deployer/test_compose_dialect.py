@@ -11,12 +11,13 @@ import yaml
 from tests.deploy import edits
 from tests.unit.deployer.compose_schema import read_service_keys
 from tests.unit.deployer.conftest import COMPOSE, COMPOSE_5, NEEDS_COMPOSE, install_compose, write
-from weave.deployer.compose import host_file, support
-from weave.deployer.compose.dialect import format_model
+from weave.deployer.compose import support
+from weave.deployer.compose.files import host_file
+from weave.deployer.compose.files.dialect import format_model
+from weave.deployer.compose.files.source import find_source
 from weave.deployer.compose.images.pins import Pin, with_pins
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.release import parse_release
-from weave.deployer.compose.source import find_source
 
 pytestmark = NEEDS_COMPOSE
 PIECES = (

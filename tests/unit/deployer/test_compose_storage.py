@@ -1,6 +1,7 @@
 """The scripts that copy data, with this machine's tar."""
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -60,6 +61,16 @@ def test_the_checksum_notices_a_change(disk: Disk, tmp_path: Path, change: str) 
     os.utime(file, (0, 0))
     file.rename(file.with_name("other" if change == "name" else "file"))
     assert disk.checksum(original) != disk.checksum(original, staged_for=str(new))
+
+
+def test_the_checksum_does_not_depend_on_how_cksum_escapes_names(disk: Disk, tmp_path: Path) -> None:
+    for name in ("a\\b", "c\nd", os.fsdecode(b"\xff"), "plain"):
+        write(tmp_path / "old" / name, "abc")
+    original = disk.survey({"old": str(tmp_path / "old")}, (), is_host=False).sources["old"]
+    expected = disk.checksum(original)
+    script = f'[ $# != 0 ] || exec {(cksum := shutil.which("cksum"))}; for f; do echo "$({cksum} < "$f") escaped"; done'
+    write(tmp_path / "bin/cksum", f"#!/bin/sh\n{script}\n", 0o755)
+    assert disk.checksum(original) == expected
 
 
 def test_a_missing_original_fails_the_copy_and_the_checksum(disk: Disk, tmp_path: Path) -> None:

@@ -26,6 +26,7 @@ from weave.api.diagnosis.check import CheckReport
 from weave.api.replacements import Phase
 from weave.api.traffic.sites import ProxyReport
 from weave.deployer.compose.data.storage import Disk
+from weave.deployer.compose.files.dialect import format_model
 from weave.deployer.compose.files.host_file import list_file_uses
 from weave.deployer.compose.images.pins import canonicalize, parse_image
 from weave.deployer.compose.planning.updates import Update
@@ -245,11 +246,6 @@ class ProjectHost:
         if is_announced:
             return self.ssh.attempt(step, load_script("detach"), *argv, stdin=stdin)
         return self.ssh.run(step, load_script("detach"), *argv, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
-
-
-def format_model(model: Model) -> str:
-    """Return the text of a Compose file."""
-    return json.dumps(model, indent=1, ensure_ascii=False)
 
 
 def _format_hooks(services: Mapping[str, Model]) -> bytes:

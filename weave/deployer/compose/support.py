@@ -6,7 +6,7 @@ whether two containers with that key may run at once.
 
 from collections.abc import Iterator
 
-from weave.deployer.compose.dialect import RESOURCE_SECTIONS
+from weave.deployer.compose.files.dialect import RESOURCE_SECTIONS
 from weave.deployer.compose.project import Model, Project
 
 _SERVICE_KEYS_TEXT = """

@@ -13,10 +13,10 @@ from functools import cached_property
 from pathlib import Path, PurePath
 
 from weave.deployer.compose.files import host_file
+from weave.deployer.compose.files.dialect import format_model
 from weave.deployer.compose.files.host_file import FileUse, LocalPath, VariableFile
 from weave.deployer.compose.files.settings_files import list_settings_files
 from weave.deployer.compose.files.source import Source
-from weave.deployer.compose.files.dialect import format_model
 from weave.deployer.compose.images.pins import without_pins
 from weave.deployer.compose.project import Project, unescape
 from weave.deployer.compose.release import Release, ServiceFacts, WritableFile

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import PurePath
 from typing import Any
 
-from weave.deployer.compose.dialect import list_container_specs
+from weave.deployer.compose.files.dialect import list_container_specs
 from weave.deployer.compose.project import Model, Project, unescape
 from weave.errors import LocalError
 

@@ -13,7 +13,7 @@ while [ $# -gt 0 ]; do
     shift 3
 done
 
-up() { compose "$file" up --detach --no-deps --pull missing "$@" </dev/null; }
+up() { compose "$file" up --detach --no-deps "$@" </dev/null; }
 # The router recreates a new network, and Compose can fail with "network not found" during that moment.
 start() { up "$@" || { [ -n "$has_new_network" ] && up "$@"; }; }
 status=0
