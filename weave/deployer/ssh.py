@@ -16,7 +16,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from getpass import getpass
 from itertools import chain
@@ -26,8 +26,8 @@ from typing import Any
 
 import click
 
-from weave.errors import EnvironmentFailure, LocalError
-from weave.system.progress import show_progress
+from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.system.progress import Activity, show_progress
 
 STEP_TIMEOUT_S = 120.0
 """The timeout of a login, at which the operator may type a passphrase, and of a step that only reads."""
@@ -86,6 +86,10 @@ class Host:
         for line in filter(str.strip, text.splitlines()):
             click.echo(f"{self.name}: {blank_control_characters(line)}")
 
+    def show_progress(self, step: str) -> AbstractContextManager[Activity]:
+        """Show a step on this host's progress line. Each call of `run` does that by itself."""
+        return show_progress(step, host=self.name)
+
     def read_hostname(self) -> str:
         """Return the `HostName` that the ssh configuration has for this destination."""
         return next((line.split()[1] for line in self._read_settings() if line.startswith("hostname ")), self.name)
@@ -100,7 +104,7 @@ class Host:
         result = self.run("log in", script)
         access = result.stdout.strip()
         if not access:
-            raise EnvironmentFailure(f"{self.name}: the user is not root, and sudo is not installed; log in as root")
+            raise LocalError(f"{self.name}: the user is not root, and sudo is not installed; log in as root")
         self._sudo = () if access == "root" else ("sudo", "-n")
         return access not in ("root", "sudo")
 
@@ -115,7 +119,8 @@ class Host:
     ) -> Result:
         """Run a script with `sh -e`. Raise `EnvironmentFailure` only if ssh fails. `step` is an imperative."""
         command = _remote_command(self._sudo, f"echo {_MARKER}; {script}", arguments)
-        result = self._run_ssh(step, [*self._ssh_argv("-T"), command], self._password_line + stdin, timeout_s)
+        with self.show_progress(step):
+            result = self._run_ssh(step, [*self._ssh_argv("-T"), command], self._password_line + stdin, timeout_s)
         _, marker, output = result.stdout.partition(f"{_MARKER}\n")
         if not marker and not self._sudo:  # the server has run something else, such as `nologin`
             self.require_success(step, Result(result.status or 1, result.stdout, result.stderr))
@@ -139,8 +144,7 @@ class Host:
     def attempt(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> Result:
         """Announce a step that may take long, and run it."""
         self.say(step)
-        with show_progress(f"{self.name}: {step}"):
-            return self.run(step, script, *arguments, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
+        return self.run(step, script, *arguments, stdin=stdin, timeout_s=LONG_STEP_TIMEOUT_S)
 
     def perform(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> Result:
         """Announce and run a step that must succeed."""
@@ -170,7 +174,9 @@ class Host:
                 cat.kill()
         return status
 
-    def pipe(self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = ()) -> Generator[bytes]:
+    def pipe(
+        self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = (), stall_s: float = STALL_TIMEOUT_S
+    ) -> Generator[bytes]:
         """Run a script while the caller iterates: feed it `stdin`, and yield its output. Neither is kept in memory.
 
         `stdin` may be the `pipe` of another host. Raise `EnvironmentFailure` if the script fails or stalls.
@@ -183,10 +189,10 @@ class Host:
             subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, bufsize=0) as ssh,
         ):
             try:
-                yield from _skip_to_marker(_exchange(ssh, chunks))
-                status = ssh.wait(STALL_TIMEOUT_S)
+                yield from _skip_to_marker(_exchange(ssh, chunks, stall_s))
+                status = ssh.wait(stall_s)
             except (TimeoutError, subprocess.TimeoutExpired) as exc:
-                raise EnvironmentFailure(f"{self.name}: cannot {step}: stalled for {STALL_TIMEOUT_S:.0f} s") from exc
+                raise EnvironmentFailure(f"{self.name}: cannot {step}: stalled for {stall_s:.0f} s") from exc
             finally:
                 ssh.terminate()
             errors.seek(max(0, errors.tell() - CHUNK_BYTES))
@@ -269,7 +275,7 @@ def blank_control_characters(text: str) -> str:
     return "".join(char if char.isprintable() else " " for char in text)
 
 
-def _exchange(ssh: subprocess.Popen[bytes], chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _exchange(ssh: subprocess.Popen[bytes], chunks: Iterator[bytes], stall_s: float) -> Iterator[bytes]:
     """Write chunks to a process, and yield its output until that ends. Raise `TimeoutError` if it stalls."""
     assert ssh.stdin is not None
     assert ssh.stdout is not None
@@ -277,7 +283,7 @@ def _exchange(ssh: subprocess.Popen[bytes], chunks: Iterator[bytes]) -> Iterator
     unsent = memoryview(b"")
     while True:
         writers = [] if ssh.stdin.closed else [ssh.stdin]
-        readable, writable, _ = select.select([ssh.stdout], writers, [], STALL_TIMEOUT_S)
+        readable, writable, _ = select.select([ssh.stdout], writers, [], stall_s)
         if readable:
             if not (output := ssh.stdout.read(CHUNK_BYTES)):
                 ssh.stdin.close()
@@ -306,7 +312,8 @@ def _skip_to_marker(output: Iterator[bytes]) -> Iterator[bytes]:
 def _tie_to_parent() -> None:
     """End with weave, but not at Ctrl-C, after which weave still needs the connection to release its locks."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+    if sys.platform == "linux":  # elsewhere, only `Host.close` and a hangup end the connection
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 def _remote_command(sudo: Sequence[str], script: str, arguments: Sequence[str]) -> str:
@@ -324,7 +331,7 @@ def connect(
 ) -> Iterator[list[Host]]:
     """Log in to all hosts, and become root there. Ask once for the password of all hosts whose `sudo` needs one.
 
-    An `optional` host that is unreachable is reported, and left out.
+    An `optional` host that is unreachable is reported, and left out. Raise `LocalError` if a user cannot become root.
     """
     if shutil.which("ssh") is None:
         raise EnvironmentFailure("ssh is not installed; install OpenSSH's client (Debian: apt install openssh-client)")
@@ -336,7 +343,7 @@ def connect(
             try:
                 if host.log_in():
                     sudo_hosts.append(host)
-            except EnvironmentFailure as exc:
+            except WeaveError as exc:
                 if host.name not in optional:
                     raise
                 click.echo(exc, err=True)
@@ -354,7 +361,11 @@ def _authenticate(hosts: Sequence[Host]) -> None:
         result = host.use_sudo_password(password)
         if result.status and (other := _read_password(f"{host.name}, which has refused the first password")):
             result = host.use_sudo_password(other)
-        host.require_success("run sudo", result)
+        if result.status:
+            raise LocalError(
+                f"{host.name}: cannot run sudo: {_last_line(result)}; weave needs root there, also for a user in the "
+                "group docker. Log in as root, or as a user whom sudo admits"
+            )
 
 
 def _read_password(subject: str) -> str:

@@ -131,7 +131,7 @@ class World:
         """Start weave without a terminal. A router has one second to reach its peers."""
         script = (
             "import sys\n"
-            "if 'provision' in sys.argv: import weave.cli.deployer.provision as c; c.REACH_PEERS_S = 1\n"
+            "if 'provision' in sys.argv: import weave.deployer.provision.installation as c; c.REACH_PEERS_S = 1\n"
             "from weave.cli.app import weave; weave(prog_name='weave')"
         )
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}

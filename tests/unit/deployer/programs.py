@@ -101,12 +101,12 @@ def install(states, own, *arguments):
         Path(path).chmod(0o755)
     if not Path("/usr/local/bin/weave").exists():
         Path("/usr/local/bin/weave").symlink_to("docker")
-    Path("/run/etc-weave/weave.env").touch()
     network = own["network"] or HOST
     if "--join" in arguments:
         token = input()
         assert not any(token.encode() in line for line in read_command_lines()), "the token is in the process list"
         network = states[token.removeprefix("token-of-")]["network"]
+    Path("/run/etc-weave/weave.env").touch()
     update(version=version, network=network)
 
 

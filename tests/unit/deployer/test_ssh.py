@@ -38,7 +38,10 @@ def test_a_host_with_another_password_gets_its_own_prompt(world: World, monkeypa
 def test_a_user_who_may_not_use_sudo_is_an_error(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.add_host("a", "eve")
     answer_prompts(monkeypatch, PASSWORD, "")
-    with pytest.raises(EnvironmentFailure, match="a: cannot run sudo: eve is not in the sudoers"), ssh.connect(["a"]):
+    with (
+        pytest.raises(LocalError, match=r"a: cannot run sudo: eve is not in the sudoers.*Log in as root"),
+        ssh.connect(["a"]),
+    ):
         pass
 
 
@@ -73,9 +76,8 @@ def test_a_stream_passes_from_host_to_host(world: World, monkeypatch: pytest.Mon
             list(b.pipe("unpack", ":", stdin=a.pipe("pack", "head -c 9000000 /dev/zero; echo late >&2; false")))
         with pytest.raises(EnvironmentFailure, match=r"^b: cannot unpack: full$"):
             list(b.pipe("unpack", "echo full >&2; false", stdin=[data]))
-        monkeypatch.setattr(ssh, "STALL_TIMEOUT_S", 0.1)
         with pytest.raises(EnvironmentFailure, match="b: cannot unpack: stalled"):
-            list(b.pipe("unpack", "sleep 1", stdin=[data]))
+            list(b.pipe("unpack", "sleep 1", stdin=[data], stall_s=0.1))
 
 
 @pytest.mark.parametrize("name", ["-oProxyCommand=false", "", "a b", "a\nb"])

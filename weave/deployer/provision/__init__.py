@@ -1,1 +1,1 @@
-"""`weave provision`: `plan` decides what each host needs, and `command` runs those steps."""
+"""`weave provision`: `inputs` reads the hosts, `plan` decides what each needs, and `installation` runs the steps."""
