@@ -2,7 +2,8 @@
 
 Without a C compiler the wheel has no libraries, and weave uses its slower Python paths. The man pages are generated
 from the commands' help. A wheel from a git URL or a checkout prints its commit, unless that commit is a tagged release.
-An editable installation has neither man pages nor a commit.
+An editable installation has neither man pages nor a commit. On macOS, which runs only the operator's commands, the
+wheel has neither libraries nor man pages.
 """
 
 import argparse
@@ -36,10 +37,19 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
     """Adds the generated files to the wheel."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Build the library; write the pages below build/ and name them as data of the wheel."""
+        """Write the generated files below build/, and name them as data of the wheel."""
+        if sys.platform == "linux":
+            self._add_libraries(build_data, is_editable=version == "editable")
+        if version == "editable":
+            return
+        build_data["force_include"][str(stamp_version(self.metadata.version))] = VERSION_FILE
+        if sys.platform == "linux":
+            self._add_pages(build_data)
+
+    def _add_libraries(self, build_data: dict[str, Any], *, is_editable: bool) -> None:
         built = []
         for library, sources in LIBRARIES.items():
-            output = ROOT / library if version == "editable" else ROOT / "build" / "native" / library
+            output = ROOT / library if is_editable else ROOT / "build" / "native" / library
             output.parent.mkdir(parents=True, exist_ok=True)
             output.unlink(missing_ok=True)
             if shutil.which(COMPILER) is None or subprocess.call(
@@ -51,10 +61,9 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
             build_data["pure_python"] = False
             built.append(output.read_bytes())
             build_data["tag"] = f"py3-none-{platform_tag(built)}"
-        if version == "editable":
-            return
+
+    def _add_pages(self, build_data: dict[str, Any]) -> None:
         sys.path.insert(0, str(ROOT))
-        build_data["force_include"][str(stamp_version(self.metadata.version))] = VERSION_FILE
         directory = Path(self.root) / "build" / "share"
         for name, text in {**man_pages(), **completions()}.items():
             path = directory / name
@@ -67,6 +76,7 @@ def stamp_version(version: str) -> Path:
     """Write a copy of `VERSION_FILE` whose version has the commit, and return its path."""
     source, commit = (ROOT / VERSION_FILE).read_text(encoding="utf-8"), find_untagged_commit(version)
     stamped = ROOT / "build" / "native" / VERSION_FILE
+    stamped.parent.mkdir(parents=True, exist_ok=True)
     stamped.write_text(source.replace(f'"{version}"', f'"{version}+g{commit}"') if commit else source, encoding="utf-8")
     return stamped
 

@@ -16,6 +16,15 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - run: make check
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0, persist-credentials: false}
+      - uses: actions/setup-python@v5
+        with: {python-version-file: .python-version}
+      - run: tests/install/macos.sh
   parts:
     runs-on: ubuntu-24.04
     timeout-minutes: 5

@@ -87,6 +87,8 @@ GROUPS = {
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
 COMMON_COMMANDS = ("provision", "compose", "status", "ps", "check", "logs", "ui", "sites", "policy", "notify")
 """The commands of a user's first week. `weave --help` lists them, and must fit a screen of 24 lines."""
+PORTABLE_COMMANDS = frozenset({"compose", "provision"})
+"""The commands of the operator's machine, which may be a Mac. All others run on a host."""
 _LISTS_ALL = "weave.lists_all_commands"
 """The key in the context's metadata that `weave help --all` sets."""
 OLDER_SPELLINGS = {
@@ -124,6 +126,12 @@ class LazyGroup(GroupWithSuggestions):
             return alias
         if cmd_name not in COMMANDS:
             return super().get_command(ctx, cmd_name)
+        if cmd_name not in PORTABLE_COMMANDS and sys.platform != "linux":
+            if ctx.resilient_parsing:
+                return None
+            raise _OneLineError(
+                f"`weave {cmd_name}` needs a Linux host; run it there, as in: ssh HOST weave {cmd_name}"
+            )
         module, attribute, _ = COMMANDS[cmd_name]
         if find_spec(f"weave.cli.{module}") is None:
             return None

@@ -15,10 +15,11 @@ from weave.api.client import Unreachable
 from weave.api.clusters import CONFLICT, ClusterReport
 from weave.api.report import Report
 from weave.cli.common import GroupWithSuggestions, print_json, print_token, router_client, with_output_options
-from weave.cli.host.install import check_host, read_invitation_token, refuse_revoked_password, validate_peer_arguments
+from weave.cli.host.install import check_host, read_invitation_token, refuse_revoked_password
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.install import clusters, files, validation
 from weave.install.clusters import ClusterJoinRequest, JoinSettings
+from weave.install.peer_arguments import validate_peer_arguments
 
 INVITE = "weave cluster invite"
 RESTART_TIMEOUT_S = 30.0

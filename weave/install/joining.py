@@ -33,15 +33,7 @@ from weave.model.addresses import join_host_port, parse_host_ip
 from weave.model.clusters import JOIN_VERSION
 from weave.wire import Plain
 
-__all__ = [
-    "JOINING_PEER",
-    "JoinSettings",
-    "check_peer_address",
-    "fetch_hello",
-    "fetch_settings",
-    "find_token",
-    "make_settings_validator",
-]
+__all__ = ["JOINING_PEER", "JoinSettings", "fetch_hello", "fetch_settings", "find_token", "make_settings_validator"]
 
 RESPONSE_TIMEOUT_S = 10.0
 _UNKNOWN_TOKEN = frozenset(
@@ -49,11 +41,6 @@ _UNKNOWN_TOKEN = frozenset(
 )
 Check = Callable[[Hello], RefusalReason | Refusal | None]
 """Inspects the inviting router before the token is used. It may return a refusal, or raise `LocalError`."""
-
-
-def check_peer_address(host: str) -> None:
-    """Raise `LocalError` if the argument is not a valid peer address (`host[:port]`)."""
-    normalize_address(host, DEFAULT_CONTROL_PORT)
 
 
 def fetch_settings(

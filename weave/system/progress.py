@@ -31,19 +31,20 @@ class Activity:
     host: str
     started_at: float = field(default_factory=time.monotonic)
     size_bytes: int = 0
+    bytes_per_s: float = 0.0
 
     def count(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the chunks of a transfer, and count their bytes."""
         for chunk in chunks:
             self.size_bytes += len(chunk)
             yield chunk
+            self.bytes_per_s = self.size_bytes / (time.monotonic() - self.started_at)
 
     def describe(self, now: float) -> str:
         """Return the line of this activity, such as `home: send shop-web: 60.0 MB, 15.0 MB/s, 4 s`."""
-        seconds = now - self.started_at
-        progress = f"{seconds:.0f} s"
+        progress = f"{now - self.started_at:.0f} s"
         if self.size_bytes:
-            progress = f"{decimal(self.size_bytes)}, {decimal(round(self.size_bytes / seconds))}/s, {progress}"
+            progress = f"{decimal(self.size_bytes)}, {decimal(round(self.bytes_per_s))}/s, {progress}"
         return ": ".join(filter(None, (self.host, self.description, progress)))
 
 

@@ -86,7 +86,7 @@ def read_command_lines():
         pid = int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def install(states, own, *arguments):
+def install(_states, own, *arguments):
     log(" ".join(("install.sh", *arguments)))
     while (WORLD / HOST / "slow").exists():
         print("installing", flush=True)
@@ -105,7 +105,7 @@ def install(states, own, *arguments):
     if "--join" in arguments:
         token = input()
         assert not any(token.encode() in line for line in read_command_lines()), "the token is in the process list"
-        network = states[token.removeprefix("token-of-")]["network"]
+        network = read_states()[token.removeprefix("token-of-")]["network"]
     Path("/run/etc-weave/weave.env").touch()
     update(version=version, network=network)
 

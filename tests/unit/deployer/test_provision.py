@@ -32,15 +32,38 @@ def test_new_hosts_join_the_first_and_a_second_run_changes_nothing(world: World)
     )
     assert world.take_events() == []
     output = world.weave("provision", *RANGE, "vps", "home", stdin=PASSWORD)
-    assert world.take_events() == [
-        "vps: install.sh --ipalloc-range 10.32.0.0/12",
+    assert sorted(world.take_events()) == [
         "home: install.sh --join vps.example",
+        "vps: install.sh --ipalloc-range 10.32.0.0/12",
         "vps: weave check",
     ]
     assert (world.state("home")["network"], "token-of" in output) == ("vps", False)
     assert [list((root / "var/tmp").iterdir()) for root in roots] == [[], []]
     world.weave("provision", *RANGE, "vps", "home", stdin=PASSWORD)
     assert world.take_events() == ["vps: weave check"]
+
+
+def test_new_hosts_install_their_packages_while_the_first_founds_the_network(world: World) -> None:
+    write_release(world)
+    slow = write(world.add_host("a") / "slow", "")
+    roots = [world.add_host(name) for name in "bc"]
+    with world.start("provision", *RANGE, *"abc") as process:
+        wait_for(lambda: [(root / "opt/weave/bin/weave").exists() for root in roots], all, "b and c wait for a", 60)
+        slow.unlink()
+        output = process.communicate()[0]
+    assert (process.returncode, [world.state(name)["network"] for name in "abc"]) == (0, ["a"] * 3), output
+
+
+def test_no_host_joins_if_the_first_fails(world: World) -> None:
+    write_release(world)
+    for name in "ab":
+        world.add_host(name)
+    world.update("a", install_error="disk full")
+    assert "weave: a: cannot upload and run install.sh: disk full" in world.weave("provision", *RANGE, *"ab", status=1)
+    assert not world.state("b")["network"]
+    world.update("a", install_error="")
+    world.weave("provision", *RANGE, *"ab")
+    assert world.state("b")["network"] == "a"
 
 
 def test_members_are_upgraded_before_a_new_host_joins_them(world: World) -> None:
@@ -66,7 +89,7 @@ def test_an_interrupted_run_finishes_its_host_and_the_repetition_does_the_rest(w
     slow = write(world.add_host("a") / "slow", "")
     world.add_host("b")
     with world.start("provision", *RANGE, "a", "b") as process:
-        wait_for((world.directory / "events").read_text, bool, "install.sh does not start", 60)
+        wait_for((world.directory / "events").read_text, lambda text: text.count("\n") == 2, "no install.sh", 60)
         os.killpg(process.pid, signal.SIGINT)
         assert process.wait() == 1
     slow.unlink()

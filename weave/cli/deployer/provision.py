@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
-from weave.cli.host.install import validate_peer_arguments
 from weave.deployer.provision.inputs import pack_files, read_facts, read_release
 from weave.deployer.provision.installation import Installation
 from weave.deployer.provision.plan import Action, Release, Step, plan_steps
 from weave.deployer.ssh import connect
+from weave.install.peer_arguments import validate_peer_arguments
 
 
 @click.command(epilog="Example: weave provision --ipalloc-range 10.32.0.0/12 vps home1 anna@home2")

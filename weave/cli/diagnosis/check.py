@@ -229,7 +229,7 @@ def _check_until_started(
 ) -> None:
     """Repeat a check until nothing is starting, and print its last result. At the deadline, exit with status 1."""
     deadline = time.monotonic() + parse_duration(wait, "--wait")
-    with show_progress("waiting"):
+    with show_progress("waiting", in_pipe=False):
         while True:
             time.sleep(WAIT_INTERVAL_S)
             report = _run_check(source, destination, port)
@@ -272,7 +272,7 @@ def _run_check_with_progress(
     source: str | None, destination: str | None, port: str | None, *, record: bool = False
 ) -> CheckReport:
     target = "the path" if destination else "the site"
-    with show_progress(f"checking {target if source else 'all hosts'}"):
+    with show_progress(f"checking {target if source else 'all hosts'}", in_pipe=False):
         return _run_check(source, destination, port, record=record)
 
 

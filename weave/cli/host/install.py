@@ -19,6 +19,7 @@ from weave.install.environment import split_router_arguments
 from weave.install.joining import JoinSettings
 from weave.install.layout import PackageLayout, post_install_instructions, start_command
 from weave.install.membership import find_membership
+from weave.install.peer_arguments import validate_peer_arguments
 from weave.install.service_check import check_service_start
 
 MAX_LINES = 100
@@ -240,20 +241,6 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
             files.router_arguments(root), root, has_systemd=False, program=_weave_executable(package, root)
         )
         _print_next_steps([f"Start it: {start}"])
-
-
-def validate_peer_arguments(peers: Sequence[str], invite: str = "weave invite") -> None:
-    """Raise `LocalError` if a peer argument is an invitation token, or is not a valid address.
-
-    Tokens must stay out of the shell history.
-    """
-    for peer in peers:
-        if joining.find_token(peer) is not None:
-            raise LocalError(
-                "a token on the command line is visible to other users in the process list and the shell "
-                f"history: run `{invite}` again, and enter the new token at the prompt"
-            )
-        joining.check_peer_address(peer)
 
 
 def read_invitation_token(host: str, invite: str = "weave invite") -> str:

@@ -24,7 +24,7 @@ from weave.deployer.ssh import OperatorShell
 from weave.errors import EnvironmentFailure
 from weave.model.containers.deployments import LEASE_S
 from weave.model.containers.labels import COMPOSE_PREFIX
-from weave.system.progress import show_progress
+from weave.system.progress import Activity
 
 
 class Mover:
@@ -92,16 +92,16 @@ class Mover:
         return old, new
 
     def _stage(self, source: str, original: Storage, path: str) -> None:
-        with self._announce(f"copy {source}"), closing(self._old_disk.send(original.path)) as archive:
-            self._host.data.receive(path, archive)
+        with self._announce(f"copy {source}") as activity, closing(self._old_disk.send(original.path)) as archive:
+            self._host.data.receive(path, activity.count(archive))
         with self._announce(f"verify {source}"), ThreadPoolExecutor() as pool:
             expected = pool.submit(self._old_disk.checksum, original)
             if self._host.data.checksum(original, staged_for=path) != expected.result():
                 raise EnvironmentFailure(f"{self._move.host}: the copy of {source} differs from the original")
 
-    def _announce(self, step: str) -> AbstractContextManager[None]:
+    def _announce(self, step: str) -> AbstractContextManager[Activity]:
         self._host.ssh.say(step)
-        return show_progress(f"{self._move.host}: {step}")
+        return self._host.ssh.show_progress(step)
 
     def _require_stopped(self) -> None:
         """Notice a container that a reboot or a person has started during the copy."""
