@@ -37,6 +37,7 @@ class Part:
     minutes: int
     run: str
     stage: int = 1
+    last_stage: int = 0
     lane: str = MAIN_LANE
     nice: int = 0
     prepares: bool = False
@@ -138,12 +139,13 @@ def choose_wrapper(part: Part, parts: Sequence[Part], cores: Sequence[int]) -> l
     return wrapper
 
 
-def run_stage(jobs: Sequence[Job]) -> None:
+def run_stage(stage: int, jobs: Sequence[Job]) -> None:
     """Run the lanes of a stage concurrently. The main lane prints as it runs, and other lanes after each part."""
     lanes: dict[str, deque[Job]] = {}
     for job in jobs:
-        lanes.setdefault(job.part.lane, deque()).append(job)
-    while any(lanes.values()):
+        if job.part.stage == stage or job.result == "running":
+            lanes.setdefault(job.part.lane, deque()).append(job)
+    while any(job.part.last_stage <= stage for lane in lanes.values() for job in lane):
         for lane in filter(None, lanes.values()):
             job = lane[0]
             has_ended = job.advance()
@@ -179,7 +181,7 @@ def run(parts: Sequence[Part], directory: Path, variables: Mapping[str, str]) ->
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         for stage in sorted({part.stage for part in parts}):
-            run_stage([job for job in jobs if job.part.stage == stage])
+            run_stage(stage, jobs)
     except KeyboardInterrupt:
         for job in jobs:
             job.interrupt()
@@ -211,7 +213,7 @@ def main() -> int:
     known = read_parts(table[section], args.day)
     if unknown := [name for name in args.parts if name not in known]:
         parser.error(f"unknown part {unknown[0]!r}; choose from: {' '.join(known)}")
-    alone = [replace(known[name], stage=1, lane=MAIN_LANE, nice=0) for name in dict.fromkeys(args.parts)]
+    alone = [replace(known[name], stage=1, last_stage=0, lane=MAIN_LANE, nice=0) for name in dict.fromkeys(args.parts)]
     parts = alone or list(known.values())
     if args.json:
         print(json.dumps([part.name for part in parts if not part.prepares]))

@@ -78,6 +78,18 @@ def test_lanes_run_concurrently_and_stages_in_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_part_continues_until_its_last_stage(tmp_path: Path) -> None:
+    parts = {
+        "ci.build": {"run": f"{wait_for_file('second')} && sleep 1 && touch built", "lane": "side", "last_stage": 2},
+        "ci.first": {"run": "true"},
+        "ci.second": {"run": "touch second", "stage": 2},
+        "ci.third": {"run": "test -e built", "stage": 3},
+    }
+    status, output = run(tmp_path, parts)
+    assert (status, read_results(output)) == (0, dict.fromkeys(("build", "first", "second", "third"), "passed"))
+
+
+@pytest.mark.slow
 def test_a_named_part_runs_alone_with_the_variables_and_prints_its_slowest_tests(tmp_path: Path) -> None:
     command = r'printf "9.00 $GREETING\n10.00 skips $TESTS_FORBID_SKIPS\n" >> "$TESTS_TIMES"'
     parts = {"ci.one": {"run": "false"}, "nightly.one": {"run": command}, "nightly.two": {"run": "false"}}
