@@ -28,12 +28,12 @@ _BRIDGE = ("bridge prerouting", "bridge input", "bridge forward", "bridge output
 
 STAGES = (
     Stage("port ingress", ("netdev ingress",), range(1), "redirect frames before the bridge sees them"),
-    Stage("admission", _BRIDGE, range(-320, -299), "drop frames that a port must not send or receive"),
+    Stage("admission", _BRIDGE, range(-320, -298), "drop frames that a port must not send or receive"),
     Stage("isolation", ("bridge forward",), range(-200, -199), "drop frames between networks"),
     Stage(
         "next hop",
         ("bridge prerouting", "bridge output", "bridge postrouting"),
-        range(-299, 100),
+        range(-298, 100),
         "learn and select the host that does the NAT for a connection",
     ),
     Stage("accounting", _BRIDGE, range(100, 101), "count the flows that policy has allowed"),

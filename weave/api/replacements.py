@@ -3,6 +3,24 @@
 from enum import StrEnum
 from typing import TypedDict
 
+MAX_HOLD_S = 30
+"""How long new connections wait for a successor. Traefik and most database drivers give up at about this time."""
+PLACEHOLDER_PREFIX = "hold:"
+"""The prefix of the container id of the empty network namespace that has a replica's IPs during a hold."""
+
+
+class Order(StrEnum):
+    """Who stops the old container and starts its successor, and when."""
+
+    START_FIRST = "start-first"
+    STOP_FIRST = "stop-first"
+    RECREATE = "recreate"
+    """Compose recreates the drained container, and starts the successor. The router holds SYNs around that."""
+    MOVE = "move"
+    """The caller stops the drained container. The router holds SYNs until the successor on another host is ready."""
+    MANUAL = "manual"
+    """The caller starts the new container, or stops the drained container."""
+
 
 class Phase(StrEnum):
     """What the router does next. A container on standby gets no requests through DNS, sites and services."""
@@ -10,15 +28,17 @@ class Phase(StrEnum):
     STARTING = "starting"
     """The new container is on standby until it is ready."""
     SWITCHING = "switching"
-    """Both containers get requests, until all sites and services have the new container."""
+    """The new container gets requests. The router waits until all sites and services have it."""
     DRAINING = "draining"
     """The old container is on standby, and answers its open requests."""
     DRAINED = "drained"
-    """Without a new container: the old container stays on standby until the caller stops it."""
+    """The old container stays on standby until the caller stops it."""
     STOPPING = "stopping"
     """The old container stops. The new container gets its IPs and its name."""
+    HOLDING = "holding"
+    """The old container is gone, and the new container starts. New connections wait until it is ready."""
     ABORTING = "aborting"
-    """The new container has failed, and stops."""
+    """The replacement has failed. The new container stops, and the old container serves again."""
     ENDED = "ended"
 
 
@@ -28,6 +48,17 @@ class ReplacementReport(TypedDict):
     Old: str
     """A container's ID; empty if the router only waits for the new container."""
     New: str
-    """A container's ID; empty if the router only drains the old container."""
+    """A container's ID; empty if the router only drains the old container, or Compose has not yet recreated it."""
     Phase: str
     Error: str
+
+
+class ReadinessReport(TypedDict):
+    """Whether a container is ready."""
+
+    Reason: str
+    """Why the container is not ready, such as `does not listen on port 80`; empty if it is ready."""
+    HasFailed: bool
+    """Waiting is useless."""
+    Ports: list[int]
+    """The TCP ports on which the container listens, or else those of its predecessor."""

@@ -350,6 +350,8 @@ class FeatureRows(TypedDict, total=False):
     """The Docker containers that are being replaced. Absent without Docker."""
     PermanentIPs: dict[str, list[str]]
     """The IPs that DNS has for each container name of this host, also for a removed one. Absent like `Replacements`."""
+    PendingIPs: dict[str, list[str]]
+    """The IPs that a container name of this host must still get from another host. Absent in a router of 4.0.0."""
     Revoked: list[str]
     """The names of the peers that `weave revoke` has revoked."""
     Clusters: list[ClusterReport]

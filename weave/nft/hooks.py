@@ -71,6 +71,7 @@ HOST_PORTS = TableName("inet", "weave_host_ports")
 REPLY_SOURCE = TableName("inet", "weave_reply_source", TableOwner.CONTAINER)
 PRIMARY_IP = TableName("inet", "weave_primary", TableOwner.CONTAINER)
 DRAIN = TableName("inet", "weave_drain", TableOwner.CONTAINER)
+SYN_HOLD = TableName("bridge", "weave_syn_hold")
 UPLINKS = TableName("inet", "weave_uplinks")
 RELAYS = {4: TableName("ip", "weave_relay"), 6: TableName("ip6", "weave_relay")}
 PUBLISHED = TableName("inet", "weave_published")
@@ -94,6 +95,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "bridge prerouting": (
         BaseChain(ADMISSION, "sending", -310),  # before other chains use the addresses of a packet
         BaseChain(PORTS, "guard", -300),
+        BaseChain(SYN_HOLD, "from_held", -299),  # after the guard has verified the source, and before conntrack
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
         BaseChain(VIP_RETURN_PATH, "redirect_replies", -280),
         BaseChain(EGRESS_REDIRECT, "redirect_dnat", 10),  # after br_netfilter, which does DNAT at priority 0
@@ -114,6 +116,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "bridge postrouting": (
         BaseChain(ADMISSION, "delivering", -315),
         BaseChain(UNSTEERED, "sending", -310),
+        BaseChain(SYN_HOLD, "to_held", -305),  # bridged and routed packets, after DNAT and policy
         BaseChain(EGRESS_REDIRECT, "track_inbound", -100),
     ),
     # frames at one device, such as the bridge port of a container

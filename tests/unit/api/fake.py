@@ -34,7 +34,7 @@ from weave.api.monitoring.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.monitoring.samples import Metric, Sample, SampleKind
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
-from weave.api.replacements import Phase, ReplacementReport
+from weave.api.replacements import Phase, ReadinessReport, ReplacementReport
 from weave.api.report import EndpointReport, Report
 from weave.api.revocation import RevocationReport
 from weave.api.traffic.egress import EgressReport, EgressRule
@@ -53,7 +53,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.keys.invitations import InvitationStore
 from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.router.routes import all_operations
-from weave.runtimes.docker.replacement.state import Replacement
+from weave.runtimes.docker.replacement.state import Replacement, Request
 
 ME = "7a:9f:eb:b6:0c:6e"
 YOU = "7e:01:02:03:04:05"
@@ -304,11 +304,17 @@ class FakeClusterName:
 class FakeReplacements:
     """Stands in for the controller of the feature."""
 
-    async def begin(self, old: str, new: str, _drained: str, monitor_s: int) -> Replacement:
-        return Replacement(old=old, new=new, phase=Phase.STARTING, monitor_s=monitor_s)
+    async def begin(self, request: Request, _drained: str) -> Replacement:
+        return Replacement(old=request.old, new=request.new, phase=Phase.STARTING)
 
-    async def inherit_ips(self, _container: str, _ips: list[IPAddress]) -> None:
+    async def inherit_ips(self, _container: str, _ips: list[IPAddress], *, waits: bool) -> None:
         pass
+
+    async def release(self, _old: str) -> None:
+        pass
+
+    async def read_readiness(self, containers: Sequence[str]) -> dict[str, ReadinessReport]:
+        return dict.fromkeys(containers, ReadinessReport(Reason="is not healthy", HasFailed=False, Ports=[]))
 
     def list_reports(self) -> list[ReplacementReport]:
         return []

@@ -42,6 +42,7 @@ from weave.npc.ruleset.nft_text import render_ruleset
 from weave.npc.ruleset.steering import proxy_redirect_commands
 from weave.runtimes.docker.primary_ip.ruleset import primary_ip_table
 from weave.runtimes.docker.primary_ip.state import ContainerNat
+from weave.runtimes.docker.replacement.ruleset import syn_hold_table
 from weave.runtimes.published_ports.ruleset import published_ports_table
 from weave.traffic.balancing.pools import BackendAddress, Frontend, Pool
 from weave.traffic.balancing.ruleset import build_table
@@ -102,6 +103,7 @@ TABLES = [
     ),
     nat_table([V4, V6], bridge="weave", local=frozenset([FIRST, SIX])),
     hold_table([HeldAddress(FIRST, is_ingress=True), HeldAddress(SIX, is_ingress=False)], lease_number=1),
+    syn_hold_table({FIRST: 30, SIX: 0.5}),
     encryption_filter_table([FIRST], [SIX], port=6784),
     dns_forwarding_table([FIRST, SECOND], [FIRST, SECOND]),
     port_rewrite_table([FIRST, SIX]),

@@ -11,7 +11,13 @@ from weave.api.diagnosis.findings import Finding
 from weave.hooks import Hook, QueryHook
 from weave.model.containers.bridge_services import BridgeServices
 from weave.model.containers.labels import Labels
-from weave.model.containers.runtime_containers import ContainerDetails, PublishedPort, RuntimeContainer, Unready
+from weave.model.containers.runtime_containers import (
+    ContainerDetails,
+    HeldContainer,
+    PublishedPort,
+    RuntimeContainer,
+    Unready,
+)
 
 
 class RuntimeInventory:
@@ -33,6 +39,7 @@ class RuntimeInventory:
         """A runtime calls this hook when a container has started or stopped, or its name or health has changed."""
         self.unready_containers: Mapping[str, Unready] = {}
         """The containers that DNS, sites and services avoid, by id. All other attached containers take requests."""
+        self.held_containers: Mapping[str, HeldContainer] = {}
         self.on_readiness_changed = Hook[[]]()
         self.bridge_services: BridgeServices = ()
         self.on_bridge_services_changed = Hook[[]]()
@@ -64,6 +71,11 @@ class RuntimeInventory:
         self._unready_by_source[source] = dict(reasons)
         reports = (report for reported in self._unready_by_source.values() for report in reported.items())
         self.unready_containers = dict(sorted(reports))
+        self.on_readiness_changed()
+
+    def set_held_containers(self, containers: Mapping[str, HeldContainer]) -> None:
+        """Replace the containers whose connections wait for a successor."""
+        self.held_containers = containers
         self.on_readiness_changed()
 
     def set_bridge_services(self, services: BridgeServices) -> None:

@@ -108,6 +108,8 @@ class NetworkController:
         unhealthy = [
             address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses
         ]
+        for held in self._runtime_inventory.held_containers.values():
+            unhealthy += sorted(held.standby_ips, key=str)
         secondary = self.previous_addresses.find_unlisted_ips(
             endpoint.addresses for endpoint in endpoints if len(endpoint.addresses) > 1
         )

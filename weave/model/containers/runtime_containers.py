@@ -87,6 +87,16 @@ class Unready(IntEnum):
     """An update replaces the container, or is about to replace another container with it. It is drained."""
 
 
+@dataclass(frozen=True, slots=True)
+class HeldContainer:
+    """A container whose new connections wait for its successor. It is a backend of last resort, even if stopped."""
+
+    backend_ips: Mapping[IPAddress, IPAddress]
+    """For each primary IP, the IP at which the connections of sites and services wait."""
+    standby_ips: frozenset[IPAddress]
+    """The IPs that DNS omits while another replica serves, whichever container has them."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerDetails:
     """A running container with all its labels, which may have secrets."""

@@ -70,7 +70,7 @@ def build(
             primary_ips.component,
             inspector.component,
             build_weave_net_component(core, docker),
-            build_replacements(core, docker.daemon.engine, docker.cache, services),
+            build_replacements(core, docker, services),
         ),
     )
 

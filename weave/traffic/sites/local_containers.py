@@ -12,9 +12,9 @@ from weave.api.traffic.sites import (
     has_ignored_traefik_labels,
     is_traefik_enabled,
 )
-from weave.model.addresses import IPAddress, IPInterface
+from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 from weave.model.containers.labels import compose_service_of, is_label_value
-from weave.model.containers.runtime_containers import ContainerDetails, Health, Unready
+from weave.model.containers.runtime_containers import ContainerDetails, Health, HeldContainer, Unready
 from weave.net.model import Endpoint
 from weave.traffic.sites.gossip import MAX_ADDRESSES, MAX_LABEL_BYTES, MAX_LABELS, MAX_NAME, SiteContainer
 from weave.traffic.sites.state import SiteSettings
@@ -62,6 +62,22 @@ def select_site_containers(
             entries[container.container_id] = (
                 replace(container, state=BackendState.DRAINING, is_paused=False) if is_drained else container
             )
+    return entries
+
+
+def retain_held_containers(
+    published: Mapping[str, SiteContainer], held: Mapping[str, HeldContainer], settings: SiteSettings
+) -> dict[str, SiteContainer]:
+    """Return the entries that keep the held backends as a last resort, like paused containers."""
+    entries = {}
+    for container_id in held.keys() & published.keys():
+        entry, targets = published[container_id], held[container_id].backend_ips
+        if (entry.state is BackendState.UP or entry.is_paused) and settings.proxy_workload_of(entry) is None:
+            addresses = tuple(
+                (parse_ip_interface(f"{targets.get(address.ip, address.ip)}/{address.network.prefixlen}"), network)
+                for address, network in entry.addresses
+            )
+            entries[container_id] = replace(entry, state=BackendState.UNHEALTHY, is_paused=True, addresses=addresses)
     return entries
 
 

@@ -18,7 +18,7 @@ from weave.model.containers.runtime_containers import ContainerDetails, RuntimeC
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 from weave.system.reconciler import Reconciler
-from weave.traffic.sites.local_containers import select_site_containers
+from weave.traffic.sites.local_containers import retain_held_containers, select_site_containers
 from weave.traffic.sites.replica import SiteReplica
 from weave.traffic.sites.state import SiteSettings
 
@@ -115,7 +115,9 @@ class ContainerPublisher:
         unready = self._runtime_inventory.unready_containers
         entries = select_site_containers(running, endpoints, secondary_ips, settings, self._list_drained(), unready)
         entries |= {key: replace(entries[key], is_outdated=True) for key in entries.keys() & self._outdated_proxies}
-        for container in sorted(entries.keys() | self._replica.containers.published_by(self._local_peer).keys()):
+        published = self._replica.containers.published_by(self._local_peer)
+        entries |= retain_held_containers(published, self._runtime_inventory.held_containers, settings)
+        for container in sorted(entries.keys() | published.keys()):
             self._replica.container_writer.publish(container, entries.get(container))
         self.has_published.set()
 

@@ -33,7 +33,9 @@ def test_labels_name_the_tcp_ports(labels: dict[str, str], ports: set[int]) -> N
     ("facts", "old_ports", "listening", "uptime_s", "reason"),
     [
         ({"health": "starting", "labelled_ports": {80}}, {80}, {80}, 9, "is not healthy"),
-        ({"health": "healthy", "labelled_ports": {80}}, {80}, set(), 0, ""),
+        ({"health": "healthy", "labelled_ports": {80}}, {80}, {81}, 0, ""),
+        ({"health": "healthy"}, {80}, set(), 9, "listens on no port"),
+        ({"health": "healthy"}, set(), set(), 0, ""),
         ({"labelled_ports": {80}}, {80, 9090}, {9090}, 9, "does not listen on port 80"),
         ({"labelled_ports": {80, 443}}, {80}, {80}, 9, "does not listen on port 443"),
         ({"labelled_ports": {9999}}, {80}, {80}, 0, ""),
@@ -63,7 +65,7 @@ def test_a_stored_replacement_has_at_most_one_container_on_standby() -> None:
     begun = Replacement(old="old", new="new", phase=Phase.STARTING, addresses=(ip_address("fd00::2"),))
     stored = [REPLACEMENT.unpack(REPLACEMENT.pack(replace(begun, phase=phase))) for phase in Phase]
     assert stored[0] == begun
-    assert [replacement.standby for replacement in stored] == ["new", "", "old", "old", "old", "new", ""]
+    assert [replacement.standby for replacement in stored] == ["new", "", "old", "old", "old", "", "new", ""]
 
 
 def test_a_connection_with_further_requests_is_not_finite() -> None:

@@ -51,6 +51,8 @@ class Inspection:
     pid: int = 0
     """0 if the container has no process."""
     exit_code: int = 0
+    started_at: float = 0.0
+    """The Unix time of a running container's last start."""
     last_run_s: float = 0.0
     """How long a stopped container has run."""
     was_oom_killed: bool = False
@@ -206,6 +208,7 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
         if endpoint := network.get("EndpointID"):
             aliases_by_endpoint[endpoint] = tuple(aliases)
     exposed = (int(number[0]) for port in config.get("ExposedPorts") or () if (number := _FIRST_PORT.match(port)))
+    has_start_time = state.get("Status") == "running" and "StartedAt" in state
     return Inspection(
         container_id=str(description["Id"]),
         name=name,
@@ -213,6 +216,7 @@ def parse_inspection(description: Mapping[str, Any]) -> Inspection:
         health_status=str((state.get("Health") or {}).get("Status") or ""),
         pid=int(state.get("Pid") or 0),
         exit_code=int(state.get("ExitCode") or 0),
+        started_at=datetime.fromisoformat(state["StartedAt"]).timestamp() if has_start_time else 0.0,
         last_run_s=_parse_last_run_s(state),
         was_oom_killed=state.get("OOMKilled") is True,
         start_error=str(state.get("Error") or ""),

@@ -32,6 +32,7 @@ import trio
 from weave.api.address_request import DynamicIpRequest, StaticIpRequest
 from weave.api.control import DetachSpec
 from weave.api.errors import NotFound
+from weave.api.replacements import PLACEHOLDER_PREFIX
 from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.rollback import shield_from_cancellation
@@ -39,6 +40,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.previous_addresses import PREVIOUS_KINDS, ReservationKind
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
+from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import (
     IPAddress,
@@ -104,6 +106,8 @@ class DockerIpamDriver:
         containers: AttachmentManager,
     ) -> None:
         self.container_locks = ContainerLockProbe(daemon.engine)
+        self.on_address_wanted = AsyncHook[[IPAddress]]()
+        """Called before a starting container gets a static or a previous IP, which a placeholder may have."""
         self._attachment_manager = containers
         self._address_manager = address_manager
         self._network_registry = networks.registry
@@ -187,6 +191,8 @@ class DockerIpamDriver:
         if start.previous_address is None:
             await self._previous_address_store.release_temporary_ips_if_crowded(part, self._list_local_ips())
         static_ip = parse_address(requested) if requested else None
+        if (wanted := static_ip or start.previous_address) is not None:
+            await self.on_address_wanted(wanted)
         with self._allocation_timeouts.explain(subnet, [part if static_ip is None else ip_network(static_ip)]):
             allocated = (
                 await self._allocate_static(static_ip, subnet)
@@ -265,8 +271,10 @@ class DockerIpamDriver:
 
     def _list_local_ips(self) -> set[IPAddress]:
         """Return the IPs of this host's running and starting containers."""
+        attachments = self._attachment_manager.attachments()
+        running = (row for row in attachments if not row.container.startswith(PLACEHOLDER_PREFIX))
         return {
-            *(address.ip for attachment in self._attachment_manager.attachments() for address in attachment.addresses),
+            *(address.ip for attachment in running for address in attachment.addresses),
             *(address.ip for _, address in self.provisional_allocations()),
             *self._previous_address_store.list_ips(ReservationKind.JOINING),
         }

@@ -260,6 +260,7 @@ class SandboxTracker:
             return
         await self._ipam_driver.record_temporary_ips(sandbox.container_name, running.addresses, previous)
         for address in previous:
+            await self._ipam_driver.on_address_wanted(address.ip)
             with suppress(Conflict):  # another host has assigned the address
                 await self._attachment_manager.attach(replace(spec, address_requests=(StaticIpRequest(address),)))
 

@@ -9,6 +9,7 @@ its permanent IPs follow.
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass
+from pathlib import Path
 
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
@@ -20,7 +21,7 @@ from weave.controllers.networks.previous_addresses import PREVIOUS_KINDS, Reserv
 from weave.logs import fields
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 from weave.runtimes.docker.client.engine import START_DEADLINE_S
-from weave.runtimes.docker.containers.container import DockerContainer
+from weave.runtimes.docker.containers.container import DockerContainer, Inspection
 from weave.runtimes.docker.replacement.state import Replacement
 
 log = logging.getLogger("weave.docker")
@@ -46,6 +47,26 @@ class Handover:
             for reservation in store.list_reservations(kind)
         }
 
+    def has_finished_start(self, container: Inspection) -> bool:
+        """Return whether the driver has registered a container's aliases, together with the path of its process."""
+        paths = {attachment.netns for attachment in self.list_attachments(container.container_id)}
+        return paths == {Path(f"/proc/{container.pid}/ns/net")}
+
+    async def pass_reservations(self, old_name: str, new_name: str, primary_ips: Collection[IPAddress]) -> None:
+        """Reserve a replica's IPs for its successor, which has not started. `primary_ips` are new IPs from a hold."""
+        store = self.networks.previous_addresses
+        if primary_ips:
+            await store.reserve_ips(ReservationKind.INHERITED, old_name, self._find_permanent_ips(old_name))
+            earlier = store.find_ips(ReservationKind.TEMPORARY, old_name)
+            await store.reserve_ips(ReservationKind.TEMPORARY, old_name, (*primary_ips, *earlier))
+        if new_name != old_name and self._find_permanent_ips(old_name):
+            for kind in (ReservationKind.INHERITED, *PREVIOUS_KINDS):  # the last kind marks the step as done
+                await store.reserve_ips(kind, new_name, store.find_ips(kind, old_name))
+            await store.reserve_ips(ReservationKind.PERMANENT, old_name, ())
+
+    def _find_permanent_ips(self, name: str) -> tuple[IPAddress, ...]:
+        return self.networks.previous_addresses.find_ips(ReservationKind.PERMANENT, name)
+
     async def share_name(self, replacement: Replacement) -> None:
         """Register the old container's name for the new container, so that the name never stops resolving."""
         fqdns = self.networks.dns_interceptor.names_to_fqdns([replacement.name])
@@ -59,7 +80,7 @@ class Handover:
     async def move_ips(self, replacement: Replacement, primary_ips: Collection[IPAddress]) -> None:
         """Add the IPs of the stopped container to the new container, to which Docker has assigned `primary_ips`."""
         name, new = replacement.name, replacement.new
-        permanent = self.networks.previous_addresses.find_ips(ReservationKind.PERMANENT, name)
+        permanent = self._find_permanent_ips(name)
         await self._mark_inherited(name, new, permanent, primary_ips)
         for ip in dict.fromkeys((*permanent, *replacement.addresses)):
             try:

@@ -1,48 +1,70 @@
 """Decide when a new container is ready, and when an old container has answered its requests. No I/O.
 
-    starting ──> switching ──> draining ──> stopping ──> ended
-       │             │            ├───────> drained ───> ended     without a new container
-       ├─────────────┴────────────┴───────> aborting ──> ended
-       └───────────────────────────────────────────────> ended     without an old container
+    start-first       starting ──> switching ──> draining ──> stopping ──> ended
+    stop-first        draining ──> stopping ───> holding ───> switching ─> ended
+    recreate          draining ──> drained ────> holding ───> switching ─> ended
+    move, or no new   draining ──> drained ────> ended
+    no old            starting ──> ended
 
-The phase alone decides which container is on standby, so a restarted router continues from its record.
+Until the old container stops, a failure leads through `aborting` to `ended`. From then on, the router only finishes:
+the old version may not read the data of a successor that has started.
 """
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Set
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from weave.api.replacements import Phase, ReplacementReport
+from weave.api.replacements import Order, Phase, ReadinessReport, ReplacementReport
 from weave.api.report import FeatureRows
-from weave.api.traffic.services import LABEL, parse_service_label
+from weave.api.traffic.services import LABEL, ONE_OFF_LABEL, parse_service_label
 from weave.api.traffic.sites import SITE_LABEL, is_traefik_enabled
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.model.addresses import IPAddress, ip_address
+from weave.model.containers.labels import compose_service_of
 from weave.runtimes.docker.containers.container import DockerContainer, Inspection
-from weave.schema import COUNT, IP, PORT, TEXT, Key, Record, list_of, set_of, text
+from weave.schema import BOOL, COUNT, IP, PORT, TEXT, Key, Record, list_of, map_of, set_of, text
 
 REMOVED = Inspection(state="removed")
 MAX_GRACE_S = 600
-WORKER_READY_S = 5
-"""How long a container without a health check and without a port must run. Compose's `monitor` has this default."""
+STABLE_S = 5
+"""How long a container without a health check must stay up. Compose's `monitor` has this default."""
+LISTEN_TIMEOUT_S = 120.0
+"""How long a container without a health check may take to become ready."""
+HEALTH_TIMEOUT_S = 600.0
+HOLDING_ORDERS = (Order.STOP_FIRST, Order.RECREATE, Order.MOVE)
+"""The orders in which the old container stops before its successor starts."""
+_NUMBER_LABEL = "com.docker.compose.container-number"
+_TEMPORARY_PREFIX = re.compile(r"\A[0-9a-f]{12}_")
+"""Compose creates a successor under such a name, and renames it after the removal of the old container."""
 _TRAEFIK_PORT = re.compile(r"traefik\.(http|tcp)\.services\..*\.loadbalancer\.server\.port", re.IGNORECASE)
 _PORT = re.compile(r"[0-9]{1,5}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Replacement:
-    """The record of a replacement. `old` and `new` are container IDs, of which one may be empty."""
+class Request:
+    """What the caller asks for. `old` and `new` are containers, of which one may be empty."""
 
     old: str
     new: str
-    phase: Phase
+    order: Order = Order.MANUAL
     monitor_s: int = 0
     """How long the new container must serve before the old container stops."""
+    has_start_hook: bool = False
+    """Only Compose may start the successor, also if the deployment was interrupted."""
+    skips_readiness: bool = False
+    """A replacement that stops first ends at the start of the successor, which may need services that start later."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Replacement(Request):
+    """The record of a replacement, with the IDs of the containers. It is kept for as long as the successor exists."""
+
+    phase: Phase
     ports: frozenset[int] = frozenset()
-    """The TCP ports on which the old container listens."""
+    """The TCP ports on which the old container listens, or else those of its predecessor."""
     unused_ports: frozenset[int] = frozenset()
     """The ports that the old container's labels name in vain, such as the dummy port of Traefik's dashboard."""
     required_ports: frozenset[int] = frozenset()
@@ -51,16 +73,29 @@ class Replacement:
     """The old container's name."""
     addresses: tuple[IPAddress, ...] = ()
     """The old container's primary IPs, which Docker has assigned."""
+    replica: str = ""
+    """The old container's result of `identify_replica`."""
+    backend_states: Mapping[str, str] = frozendict()
+    """The old container's result of `list_backend_states`, before its drain."""
+    has_data: bool = False
+    """The successor has a writable mount. It may be a member of a cluster, which needs its own name to become ready."""
     error: str = ""
 
     @property
     def key(self) -> str:
         """Return the container that identifies the replacement."""
-        return self.new or self.old
+        return self.old if self.order is Order.RECREATE else self.new or self.old
+
+    @property
+    def has_successor(self) -> bool:
+        """Return whether a container on this host takes the place of the old container."""
+        return bool(self.old) and (bool(self.new) or self.order is Order.RECREATE)
 
     @property
     def standby(self) -> str:
-        """Return the container that is on standby, if any."""
+        """Return the container that is on standby, if any. A hold adds its own containers."""
+        if self.order in HOLDING_ORDERS:
+            return self.new if self.phase is Phase.HOLDING and not self.has_data else ""
         if self.phase in (Phase.STARTING, Phase.ABORTING):
             return self.new
         return self.old if self.phase in (Phase.DRAINING, Phase.DRAINED, Phase.STOPPING) else ""
@@ -75,12 +110,18 @@ REPLACEMENT = Record(
     old=Key("old", TEXT),
     new=Key("new", TEXT),
     phase=Key("phase", TEXT.convert(Phase, str)),
+    order=Key("order", TEXT.convert(Order, str)),
     monitor_s=Key("monitor", COUNT),
+    has_start_hook=Key("start_hook", BOOL),
+    skips_readiness=Key("skips_readiness", BOOL),
     ports=Key("ports", set_of(PORT)),
     unused_ports=Key("unused_ports", set_of(PORT)),
     required_ports=Key("required_ports", set_of(PORT)),
     name=Key("name", TEXT),
     addresses=Key("addresses", list_of(IP)),
+    replica=Key("replica", TEXT),
+    backend_states=Key("backend_states", map_of(TEXT)),
+    has_data=Key("data", BOOL),
     error=Key("error", text(1024, truncates=True)),
 )
 
@@ -120,14 +161,64 @@ def choose_required_ports(new: DockerContainer, old_ports: Set[int], unused_port
 
 def explain_unready(replacement: Replacement, new: Inspection, listening: Set[int], uptime_s: float) -> str:
     """Return why a running container is not ready; empty if it is ready."""
-    if new.health_status:
-        return "" if new.health_status == "healthy" else "is not healthy"
-    if replacement.required_ports:
+    if new.health_status not in ("", "healthy"):
+        return "is not healthy"
+    if replacement.required_ports and not new.health_status:
         missing = replacement.required_ports - listening
         return f"does not listen on port {min(missing)}" if missing else ""
     if replacement.ports:
         return "" if listening else "listens on no port"
-    return "" if uptime_s >= WORKER_READY_S else f"has not run for {WORKER_READY_S} s"
+    return _explain_unstable(new, uptime_s)
+
+
+def _explain_unstable(container: Inspection, uptime_s: float) -> str:
+    return "" if container.health_status or uptime_s >= STABLE_S else f"has not run for {STABLE_S} s"
+
+
+def ready_timeout_s(container: Inspection) -> float:
+    """Return how long a running container may take to become ready."""
+    return HEALTH_TIMEOUT_S if container.health_status == "starting" else LISTEN_TIMEOUT_S
+
+
+def evaluate_readiness(
+    replacement: Replacement | None, container: Inspection, listening: Set[int], uptime_s: float
+) -> ReadinessReport:
+    """Return whether a container is ready, and has stayed up. `replacement` is the one that has created it.
+
+    An earlier restart does not count, because it may be older than the deployment that asks.
+    """
+    replacement = replacement or Replacement(old="", new=container.container_id, phase=Phase.ENDED)
+    ports = sorted(listening or replacement.ports)
+    if container.state == "created":
+        return {"Reason": "has not started", "HasFailed": False, "Ports": ports}
+    if failure := explain_failure(replace(container, restart_count=0)):
+        return {"Reason": failure, "HasFailed": True, "Ports": ports}
+    reason = explain_unready(replacement, container, listening, uptime_s) or _explain_unstable(container, uptime_s)
+    return {"Reason": reason, "HasFailed": bool(reason) and uptime_s >= ready_timeout_s(container), "Ports": ports}
+
+
+def identify_replica(container: DockerContainer) -> str:
+    """Return what a container shares with its successor if Compose recreates it; empty for other containers."""
+    service, number = compose_service_of(container.labels), container.labels.get(_NUMBER_LABEL)
+    if service is None or number is None or container.labels.get(ONE_OFF_LABEL) == "True":
+        return ""
+    return "/".join((*service, number))
+
+
+def has_temporary_name(container: DockerContainer) -> bool:
+    """Return whether Compose has not finished the recreation that has created a container."""
+    return _TEMPORARY_PREFIX.match(container.name) is not None
+
+
+def choose_recreated_name(replacement: Replacement, new: DockerContainer) -> str:
+    """Return the name for a recreated container: its `container_name`, or else the name of its predecessor.
+
+    Compose derives the name from the number label, which each container of an earlier update has raised.
+    """
+    project, service, _ = map(re.escape, replacement.replica.rsplit("/", 2))
+    generated = re.compile(rf"{project}[-_]{service}[-_][0-9]+")
+    old_name, new_name = (_TEMPORARY_PREFIX.sub("", name) for name in (replacement.name, new.name))
+    return old_name if generated.fullmatch(old_name) and generated.fullmatch(new_name) else new_name
 
 
 def list_backend_states(rows: FeatureRows, container: str) -> dict[str, str]:

@@ -13,7 +13,7 @@ from weave.hooks import Hook
 from weave.model.addresses import IPAddress, IPInterface
 from weave.system.reconciler import Reconciler
 from weave.traffic.services.backends.drains import BackendDrainTable
-from weave.traffic.services.backends.local_backends import LocalBackendTracker
+from weave.traffic.services.backends.local_backends import LocalBackendTracker, retain_held_backends
 from weave.traffic.services.backends.sockets import count_backend_connections, read_established_sockets
 from weave.traffic.services.definitions.networks import Member
 from weave.traffic.services.gossip import Backend, BackendState, Service
@@ -146,7 +146,9 @@ class BackendController:
 
     def _publish_backends(self) -> None:
         unready = self._runtime_inventory.unready_containers
-        for name, backends in self.tracker.take_changed_backends(self.drains.is_drained, unready).items():
+        held = self._runtime_inventory.held_containers.values()
+        for name, attached in self.tracker.take_changed_backends(self.drains.is_drained, unready).items():
+            backends = retain_held_backends(attached, self._published_backends.get(name, ()), held)
             if backends != self._published_backends.get(name, ()):
                 self.gossip.publish(name, backends or None)
                 self._published_backends[name] = backends

@@ -16,7 +16,7 @@ from weave.api.monitoring.workloads import with_compose_labels
 from weave.api.traffic.services import CHECK_TIMEOUT_S, ServicePort
 from weave.logs import RateLimit, fields
 from weave.model.addresses import IPAddress, IPNetwork
-from weave.model.containers.runtime_containers import Unready
+from weave.model.containers.runtime_containers import HeldContainer, Unready
 from weave.netlink.messages import get_reply_route
 from weave.system.daemon.resources import OutOfResources, max_concurrent_operations
 from weave.traffic.balancing.pools import PROTOCOL_NUMBERS
@@ -127,6 +127,14 @@ class LocalBackendTracker:
                     self._backends_by_service.setdefault(name, {}).update(dict.fromkeys(group, member))
         return {name: [*map(frozenset, containers.values())] for name, containers in members.items()}
 
+    def read_check_results(self, container: str) -> dict[str, bool]:
+        """Return whether a container passes the health check of each service that selects it."""
+        results: dict[str, bool] = {}
+        for name, members in self._backends_by_service.items():
+            if own := [member for member in members.values() if member.attachment.container == container]:
+                results[name] = any(member.health.state == BackendState.UP for member in own)
+        return results
+
     def expedite_checks(self, container: str) -> None:
         """Check the backends of a starting container within `RECHECK_S`, without their backoff."""
         for members in self._backends_by_service.values():
@@ -193,6 +201,22 @@ class LocalBackendTracker:
             name: tuple(_list_backends(self._backends_by_service.get(name, {}), is_drained, unready))
             for name in changed
         }
+
+
+def retain_held_backends(
+    attached: Sequence[Backend], published: Sequence[Backend], held: Collection[HeldContainer]
+) -> tuple[Backend, ...]:
+    """Keep each held backend that was up as a last resort, until a container that is up has its IP."""
+    targets = {
+        ip: target for container in held for own, target in container.backend_ips.items() for ip in (own, target)
+    }
+    backends = {backend.address: backend for backend in attached}
+    for backend in published:
+        if backend.state == BackendState.UP and (target := targets.get(backend.address)) is not None:
+            successor = backends.get(target)
+            if successor is None or successor.state != BackendState.UP:
+                backends[target] = replace(backend, address=target, is_paused=True)
+    return tuple(backends.values())
 
 
 def _group_by_health_check(service: Service, ips: list[IPAddress]) -> list[list[IPAddress]]:

@@ -11,7 +11,9 @@ from tests.unit.traffic.services.test_exhaustion import SHOP, WEB, succeed
 from weave.api.traffic.services import HealthCheck
 from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.model.addresses import parse_address
+from weave.model.containers.runtime_containers import HeldContainer
 from weave.traffic.services.backends import local_backends
+from weave.traffic.services.gossip import Backend, BackendState
 from weave.traffic.services.replies.controller import ReplyRouteController, select_backends
 
 
@@ -54,3 +56,19 @@ async def test_a_docker_backend_needs_snat_only_if_it_cannot_use_reply_routes(
     replies.set_backends(select_backends(backends.list_backends()))
     await backends.run_due_health_checks(None, lambda: None)
     assert backends.take_changed_backends(lambda *_: False, {})["shop"][0].needs_masquerade == needs_snat
+
+
+def test_a_held_backend_stays_a_last_resort_until_its_successor_is_up() -> None:
+    own, diverted, down = map(parse_address, ("10.32.0.5", "10.32.0.6", "10.32.0.7"))
+    held = [HeldContainer({own: diverted, down: down}, frozenset())]
+    waiting, draining = Backend(diverted, BackendState.UP, is_paused=True), Backend(own, BackendState.DRAINING)
+    published = (Backend(own, BackendState.UP), Backend(down, BackendState.DOWN))
+    for attached, expected in (
+        ([draining], (draining, waiting)),
+        ([], (waiting,)),
+        ([Backend(diverted, BackendState.STARTING)], (waiting,)),
+        ([Backend(diverted, BackendState.UP)], (Backend(diverted, BackendState.UP),)),
+    ):
+        published = local_backends.retain_held_backends(attached, published, held)
+        assert published == expected
+    assert local_backends.retain_held_backends([], [waiting], []) == ()

@@ -20,10 +20,10 @@ from tests.unit.traffic.sites.builders import (
     urls_of,
 )
 from weave.api.traffic.sites import BackendState, ProxyType
-from weave.model.containers.runtime_containers import ContainerDetails
+from weave.model.containers.runtime_containers import ContainerDetails, HeldContainer, Unready
 from weave.net.model import Endpoint
 from weave.traffic.sites.gossip import CONTAINERS, MAX_LABEL_BYTES
-from weave.traffic.sites.local_containers import select_site_containers
+from weave.traffic.sites.local_containers import retain_held_containers, select_site_containers
 from weave.traffic.sites.names import find_public_addresses, resolve_sites
 from weave.traffic.sites.proxies.documents import render_caddyfile, render_traefik
 from weave.traffic.sites.status.report import list_sites
@@ -202,6 +202,16 @@ def test_a_container_that_shares_a_network_namespace_has_the_ips_of_its_owner() 
         [torrent], [Endpoint("mac", (address,), "vpn", "eth0", None)], (), SETTINGS, (), {}
     )
     assert [own for own, _ in entries["torrent"].addresses] == [address]
+
+
+@pytest.mark.parametrize("unready", [{}, {"web": Unready.UNHEALTHY}])
+def test_a_held_backend_that_was_up_waits_at_its_new_ip(unready: dict[str, Unready]) -> None:
+    own, diverted = ip_interface("10.32.0.7/12"), ip_interface("10.32.0.8/12")
+    web = ContainerDetails(container_id="web", name="web", labels={"weave.site": "a.test 80"})
+    entries = select_site_containers([web], [Endpoint("mac", (own,), "web", "eth0", None)], (), SETTINGS, (), unready)
+    for _ in range(2):
+        entries = retain_held_containers(entries, {"web": HeldContainer({own.ip: diverted.ip}, frozenset())}, SETTINGS)
+        assert [(row.is_paused, row.addresses[0][0]) for row in entries.values()] == [(True, diverted)] * (not unready)
 
 
 @pytest.mark.parametrize("lacks_ports", [True, False])
