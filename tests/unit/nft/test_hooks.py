@@ -41,7 +41,7 @@ def test_no_other_module_chooses_a_hook_or_names_a_table() -> None:
         "nft/hooks.py",
         "lab/kernel.py",  # the lab's switch
         "install/kernel.py",  # trial rules that test the kernel's features
-        "api/metrics.py",  # the metric weave_links
+        "api/monitoring/metrics.py",  # the metric weave_links
     }
     names = (f'"{table.name}"' for table in tables_owned_by(*TableOwner) if "_" in table.name)
     pattern = re.compile("|".join([r"type \S+ hook \w+ priority", *names]))
