@@ -85,7 +85,7 @@ def test_a_build_sends_only_missing_layers_and_leaves_nothing(lab: SshOperator) 
     assert (deploy(lab, "2"), on_hosts(lab, "ps", "-aq")) == ([], containers)
     assert ("sent" in compose(lab, "rollback"), read_versions(lab)) == (False, ["1", "1"])
 
-    assert (deploy(lab, "3"), read_versions(lab), count_tags(lab, "shop-web")) == (["1", "1"], ["3", "3"], [2, 2])
+    assert (deploy(lab, "3"), read_versions(lab), count_tags(lab, "shop-web")) == (["1", "1"], ["3", "3"], [3, 3])
     compose(lab, "down")
     assert (on_hosts(lab, "image", "ls", "-aq"), count_tags(lab, "shop-web")) == (before, [0, 0])
 
@@ -110,7 +110,7 @@ def test_a_release_pins_a_pulled_tag(lab: SshOperator, registry: ImageRegistry) 
     for host in lab.targets:
         compose(lab, f"--host {host} pull")
     compose(lab, "up")
-    assert (read_versions(lab), count_tags(lab, repository)) == (["3", "3"], [3, 3])
+    assert (read_versions(lab), count_tags(lab, repository)) == (["3", "3"], [4, 4])
     compose(lab, "down")
     assert list_tags(lab, repository) == [[f"{repository}:latest"]] * 2
 

@@ -9,14 +9,15 @@ import io
 import json
 import tarfile
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
-from itertools import count
-from types import SimpleNamespace
 
+from weave.deployer.compose.commands import choose_rollback
 from weave.deployer.compose.data.moves import Storage, Survey, extend_probes
 from weave.deployer.compose.deployment import Deployment, Target
+from weave.deployer.compose.history import Command, Entry, History
 from weave.deployer.compose.images.resolver import ImageRequest
-from weave.deployer.compose.planning.plan import Intent, select_rollback
+from weave.deployer.compose.planning.plan import Intent
 from weave.deployer.compose.planning.updates import Method, Update
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.release import Release, parse_release
@@ -29,9 +30,11 @@ from weave.deployer.compose.state import (
     Record,
     Registry,
     format_record,
+    merge_histories,
     parse_record,
 )
 from weave.errors import EnvironmentFailure
+from weave.system.progress import Activity
 
 IMAGES = {"store": {"/data"}, "store2": {"/other"}}
 """The volumes that images declare. The image `crash` exits with 1, `job` with 0, and `absent` cannot be pulled."""
@@ -52,16 +55,31 @@ def service(*mounts: str, image: str = "app", **keys: object) -> Model:
     return {"image": image, "volumes": volumes, **keys}
 
 
-def build_release(services: Mapping[str, Model]) -> Release:
+def build_release(services: Mapping[str, Model], config: str = "") -> Release:
+    """Return a release. `config` is the content of the only config, `shared`."""
     mounts = [mount for definition in services.values() for mount in definition["volumes"]]
     volumes = {mount["source"]: {"name": mount["source"]} for mount in mounts if mount["type"] == "volume"}
     networks = {key: {"name": key} for definition in services.values() for key in definition.get("networks", ())}
-    return parse_release({"services": dict(services), "volumes": volumes, "networks": networks}, {})
+    model = {"services": dict(services), "volumes": volumes, "networks": networks}
+    if any("configs" in definition for definition in services.values()):
+        model["configs"] = {"shared": {"content": config}}
+    return parse_release(model, {})
 
 
 def hash_service(definition: Model) -> str:
     hashed = {key: value for key, value in definition.items() if key != "pull_policy" and not key.startswith("x-")}
     return hashlib.sha256(json.dumps(hashed, sort_keys=True).encode()).hexdigest()
+
+
+class MemorySsh:
+    def __init__(self, name: str, world: MemoryWorld) -> None:
+        self.name, self._world = name, world
+
+    def say(self, text: str) -> None:
+        self._world.output.extend(f"{self.name}: {line}" for line in text.splitlines())
+
+    def show_progress(self, step: str) -> nullcontext[Activity]:
+        return nullcontext(Activity(step, self.name))
 
 
 class MemoryDisk:
@@ -79,12 +97,12 @@ class MemoryDisk:
     def create_volume(self, _name: str, _labels: Mapping[str, str]) -> None:
         self._host.world.tick()
 
-    def send(self, path: str) -> Generator[int]:
+    def send(self, path: str) -> Generator[bytes]:
         self._host.world.tick()
-        yield self._host.disk[path]
+        yield str(self._host.disk[path]).encode()
 
-    def receive(self, path: str, archive: Iterable[int]) -> None:
-        (self.staged[path],) = archive
+    def receive(self, path: str, archive: Iterable[bytes]) -> None:
+        (self.staged[path],) = map(int, archive)
 
     def checksum(self, original: Storage, staged_for: str = "") -> int:
         return self.staged[staged_for] if staged_for else self._host.disk[original.path]
@@ -104,7 +122,7 @@ class MemoryDisk:
 class MemoryHost:
     def __init__(self, name: str, world: MemoryWorld) -> None:
         self.name, self.world = name, world
-        self.ssh = SimpleNamespace(name=name, say=lambda text: world.output.append(f"{name}: {text}"))
+        self.ssh = MemorySsh(name, world)
         self.first_check = None
         self.disk: dict[str, int] = {}
         self.data = MemoryDisk(self)
@@ -113,23 +131,28 @@ class MemoryHost:
         self.releases: dict[int, Release] = {}
         self.record = "{}"
         self.images: dict[str, Image] = {}
+        self.contents: dict[str, Model] = {}
+        """What each service's container has got at its creation."""
 
     def read_state(self, desired: Release, *, runs_check: bool = False) -> HostState:
-        self.first_check = self.check() if runs_check else None
+        self.first_check = {"Findings": []} if runs_check else None
         peers = [{"Name": name} for name in self.world.hosts]
         report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": {"Entries": []}}
         state = HostState(report | {"Endpoints": [], "Replacements": [], "PermanentIPs": {}}, "/srv/shop")
-        record = parse_record(json.loads(self.record), self.name, replace(state, releases=self.releases))
+        record = parse_record(
+            json.loads(self.record),
+            self.name,
+            replace(state, releases=self.releases, containers=list(self.containers.values())),
+        )
         sources = [
             state.resolve(mount.source) for name in desired.services for mount in desired.mounts_of(name).values()
         ]
-        numbers = (record.current, record.previous, record.pending)
         return replace(
             state,
             record=record,
             containers=list(self.containers.values()),
             last_started=self.last_started,
-            releases={number: release for number, release in self.releases.items() if number in numbers},
+            releases={number: release for number, release in self.releases.items() if number in record.history},
             volumes=frozenset(self.disk),
             images=dict(self.images),
             contents={state.normalize(source): FILLED if source in self.disk else MISSING for source in sources},
@@ -152,6 +175,7 @@ class MemoryHost:
         self.world.events.append(f"{self.name}: logs {container.service}")
 
     def check(self) -> dict:
+        self.world.on_check()
         return {"Findings": []}
 
     def upload(self, number: int, archive: bytes) -> None:
@@ -173,11 +197,13 @@ class MemoryHost:
         self.images |= dict.fromkeys((version, arguments[0]), image)
         return ""
 
-    def write_record(self, record: Record, kept: Collection[str] | None = None) -> None:
+    def write_record(self, record: Record, _linked: int | None) -> None:
         self.world.tick()
         self.record, self.last_started = json.dumps(format_record(record)), []
-        if kept is not None:
-            self.releases = {number: stored for number, stored in self.releases.items() if f"releases/{number}" in kept}
+
+    def prune(self, numbers: Collection[int], _digests: Collection[str]) -> None:
+        self.world.tick()
+        self.releases = {number: stored for number, stored in self.releases.items() if number in numbers}
 
     def remove(self, services: Collection[str], _drained: Collection[str] = (), **_options: object) -> None:
         self.world.tick()
@@ -200,6 +226,7 @@ class MemoryHost:
     def start(self, number: int, services: Collection[str], *, recreated, removed=(), **_options: object) -> None:
         self.remove(removed)
         for name in services:
+            self.world.tick()
             self._start_service(number, name, is_forced=name in recreated)
         self.last_started = list(self.containers.values())
 
@@ -218,26 +245,43 @@ class MemoryHost:
     def _start_service(self, number: int, name: str, *, is_forced: bool) -> None:
         release, old = self.releases[number], self.containers.get(name)
         image, config_hash = self.images[release.image_of(name)].id, hash_service(release.services[name])
-        if old is not None and old.is_live and old.config_hash == config_hash and not is_forced:
+        if old is not None and not is_forced:  # --no-recreate
+            if not old.is_live:
+                self._run_container(name, old)
             return
+        definition = release.services[name]
+        self.contents[name] = {
+            "user": definition.get("user"),
+            "configs": [release.model["configs"][row["source"]] for row in definition.get("configs", ())],
+            "owners": [self.containers[owner].id for owner in definition.get("volumes_from", ())],
+        }
+        if "pre_start" in definition:
+            self.world.events.append(f"{self.name}: pre_start {name}")
         resolve = HostState({}, "/srv/shop").resolve
         data = {target: resolve(mount.source) for target, mount in release.mounts_of(name).items() if mount.stores_data}
         for target in IMAGES.get(image, set()) - release.mounts_of(name).keys():
             data[target] = (old.data if old else {}).get(target) or f"{next(self.world.serials):064x}"
-        tokens = {target: self.disk.setdefault(source, next(self.world.serials)) for target, source in data.items()}
-        self.world.events.append(f"{self.name}: start {name}")
-        self.world.on_start(name, tokens)
-        self.containers[name] = Container(
+        created = Container(
             str(next(self.world.serials)),
             name,
             data,
-            status="exited" if image in ("crash", "job") else "running",
-            exit_code=int(image == "crash"),
-            uptime_s=60,
             image=release.image_of(name),
             image_id=image,
             config_hash=config_hash,
             release=number,
+        )
+        self._run_container(name, created)
+
+    def _run_container(self, name: str, container: Container) -> None:
+        tokens = {
+            target: self.disk.setdefault(source, next(self.world.serials)) for target, source in container.data.items()
+        }
+        self.world.events.append(f"{self.name}: start {name}")
+        self.world.on_start(name, tokens)
+        self.containers = {key: replace(row, uptime_s=row.uptime_s + 1) for key, row in self.containers.items()}
+        status = "exited" if container.image_id in ("crash", "job") else "running"
+        self.containers[name] = replace(
+            container, status=status, exit_code=int(container.image_id == "crash"), uptime_s=60
         )
 
 
@@ -250,10 +294,13 @@ class MemoryWorld:
         self.published: dict[str, str] = {}
         """The version that a pull of a repository yields; by default, the repository's name."""
         self.images = ImageRequest()
-        self.serials = count(1)
+        self.config = ""
+        self.dry_run = False
+        self.serials = iter(range(1, 1 << 60))  # unlike `count`, this can be copied
         self.events: list[str] = []
         self.output: list[str] = []
         self.on_start: Callable[[str, Mapping[str, int]], None] = lambda _name, _tokens: None
+        self.on_check: Callable[[], None] = lambda: None
         self.fault: tuple[int, BaseException] | None = None
         """The number of operations that still succeed, and the error of all further ones."""
 
@@ -284,7 +331,7 @@ class MemoryWorld:
         **intended: Sequence[str],
     ) -> list[str]:
         """Deploy the services of each host, and return the events."""
-        releases = {name: build_release(services) for name, services in layout.items() if name != skip}
+        releases = {name: build_release(services, self.config) for name, services in layout.items() if name != skip}
         intent = Intent(releases, {skip: layout[skip]} if skip else {}, selected, **intended)
         return self._run(
             layout,
@@ -295,15 +342,21 @@ class MemoryWorld:
         )
 
     def down(self, *names: str) -> list[str]:
-        intent = Intent(dict.fromkeys(names, Release()))
+        intent = Intent(dict.fromkeys(names, Release()), entry=Entry(command=Command.DOWN))
         return self._run(dict.fromkeys(names, ()), {}, lambda _: Target(intent))
 
-    def rollback(self, *names: str) -> list[str]:
-        return self._run(dict.fromkeys(names, ()), {}, lambda states: Target(Intent(select_rollback(states, names))))
+    def rollback(self, *names: str, selected: Sequence[str] = (), to: int | None = None, skip: str = "") -> list[str]:
+        placement = {name: tuple(self.hosts[name].containers) for name in names}
+        project = Project({"name": "shop"}, placement)
+        return self._run(placement, {}, lambda states: choose_rollback(project, states, selected, to), skip=skip)
+
+    @property
+    def history(self) -> History:
+        return merge_histories({name: host.read_state(Release()) for name, host in self.hosts.items()})
 
     def _run(self, placement, probed, choose_target, *, force: bool = False, skip: str = "") -> list[str]:
         self.events, self.output = [], []
         project = Project({"name": "shop"}, placement)
         hosts = {name: self.hosts[name] for name in placement if name != skip}
-        Deployment(project, hosts, self, force=force, dry_run=False).run(probed, choose_target)
+        Deployment(project, hosts, self, force=force, dry_run=self.dry_run).run(probed, choose_target)
         return self.events

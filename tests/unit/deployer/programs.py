@@ -167,7 +167,7 @@ def compose_up(own, options, services, is_forced):
     volumes = set(own["volumes"])
     for name in services:
         row = inspect_container(model, name, directory, file)
-        if is_forced or name not in rows or rows[name]["Config"]["Labels"].get(HASH) != row["Config"]["Labels"][HASH]:
+        if is_forced or name not in rows:
             rows[name] = row
         for mount in row["Mounts"]:
             if "Name" in mount:
@@ -243,6 +243,10 @@ def docker(_states, own, *arguments):
             return manage_images(own, arguments)
         case ("volume", "ls", "-q"):
             return "\n".join(own["volumes"])
+        case ("volume", "ls", "-q", "--filter", _):
+            return None
+        case ("info", "-f", "{{.DockerRootDir}}"):
+            return own.get("docker_root", "/var/lib/docker")
         case ("volume", "inspect", *_, name):
             return "/etc" if name in own["volumes"] else sys.exit(1)
         case ("network", "inspect", *_):

@@ -32,6 +32,25 @@ services:
 secrets: {key: {file: db.key}, token: {environment: DB_TOKEN}}
 """
 CONFIGURATION = '-it\'s "my" $conf/a b'
+FIRST_PLAN = """\
+record release 1 as the target
+home: pin db:latest
+vps: pin web:latest
+home: close /srv/weave to other users
+home: deploy to /srv/weave/shop
+home: upload release 1
+vps: close /srv/weave to other users
+vps: deploy to /srv/weave/shop
+vps: upload release 1
+record release 1 as uploaded
+home: create db
+vps: create web
+home: wait for db
+vps: wait for web
+record release 1 as current
+home: run weave check
+record release 1 as good
+"""
 ADOPTED = r"/home/anna's $shop\test"
 
 
@@ -89,7 +108,7 @@ def _shop(world: World) -> None:
 
 
 def test_each_host_gets_only_its_own_services_and_secrets(world: World) -> None:
-    assert "home: deploy to /srv/weave/shop\nhome: create db" in up(world, "--dry-run")
+    assert up(world, "--dry-run") == FIRST_PLAN
     assert (world.take_events(), read_tree(world.directory / "home/srv")) == ([], {})
     up(world)
     assert world.take_events() == ["home: up db", "vps: up web", "home: weave check --wait 1s --json"]
@@ -116,12 +135,11 @@ def test_a_restriction_that_would_not_hold_is_refused_before_any_change(world: W
 def test_a_changed_file_or_secret_recreates_only_its_service(world: World) -> None:
     up(world)
     write(world.project / CONFIGURATION, "second")
-    assert "home: no change\nvps: recreate web (mount changed)" in up(world)
+    assert {"home: no change", "vps: recreate web (mount changed)"} <= set(up(world).splitlines())
     world.take_events()
     write(world.project / "db.key", "hush-3")
-    assert "home: recreate db (secret changed)\nvps: no change" in up(world)
+    assert {"home: recreate db (secret changed)", "vps: no change"} <= set(up(world).splitlines())
     assert world.take_events()[:-1] == ["home: up db"]
-    assert "first" not in read_tree(world.directory / "vps/srv").values()
     assert "home: recreate db (secret changed)" in compose(world, "rollback")
     assert "hush-2" in read_tree(world.directory / "home/srv").values()
 
@@ -159,7 +177,7 @@ def test_an_interrupted_step_finishes_and_keeps_the_lock(world: World) -> None:
     with world.start("compose", "up") as second:
         assert f"pid {first.pid}," in second.stdout.readline()
         slow.unlink()
-        assert "vps: keep db\nvps: create web" in second.communicate()[0]
+        assert "vps: wait for db\nvps: create web" in second.communicate()[0]
     assert (second.returncode, sorted(containers(world, "vps"))) == (0, ["db", "web"])
 
 
@@ -170,6 +188,57 @@ def test_a_failed_container_shows_its_log_and_gives_way_to_the_previous_release(
     assert "vps: shop-web-1 | the last words" in output
     assert "web has exited with status 3. vps runs the previous release of web again" in output
     assert containers(world, "vps")["web"]["State"]["Status"] == "running"
+
+
+def test_history_names_the_author_the_commit_and_the_outcome(world: World) -> None:
+    def git(*arguments: str) -> str:
+        return subprocess.check_output(["git", "-c", "user.name=a", "-c", "user.email=a@b", *arguments], text=True)
+
+    place(world, "vps: [db, web]")
+    git("init", "-q"), git("add", "."), git("commit", "-qm", "First")
+    up(world)
+    write(world.project / "db.key", "changed")
+    up(world)
+    compose(world, "rollback")
+    commit, stamp = git("rev-parse", "--short", "HEAD").strip(), r"\d{4}-\S+ \S+ \S+@\S+"
+    assert [re.sub(stamp, "*", " ".join(row.split())) for row in compose(world, "history").splitlines()[1:]] == [
+        f"1 * {commit} up db,web good yes",
+        f"2 * {commit}-dirty up db rejected yes",
+        f"3 * {commit} rollback to 1 db good yes",
+    ]
+
+
+def test_a_copy_that_a_power_cut_has_emptied_is_repaired_and_never_rolled_back_to(world: World) -> None:
+    def empty_secret() -> Path:
+        (path,) = (path for path in files.iterdir() if path.is_file() and path.read_text() == "hush-2")
+        path.write_text("")
+        return path
+
+    files = world.directory / "vps/srv/weave/shop/.weave/files"
+    place(world, "vps: [db, web]")
+    up(world)
+    secret = empty_secret()
+    (files.with_name("releases") / "1/manifest.json").write_text("")
+    up(world)
+    assert secret.read_text() == "hush-2"
+    write(world.project / "db.key", "changed")
+    up(world)
+    empty_secret()
+    assert "vps has missing or damaged copies" in compose(world, "rollback", status=1)
+
+
+def test_an_up_closes_an_open_project_and_a_vacated_host_keeps_no_secret(world: World) -> None:
+    parent = world.directory / "vps/srv/weave"
+    place(world, "vps: [db, web]")
+    up(world)
+    parent.chmod(0o755)
+    world.update("vps", docker_root="/var/lib/docker/100000.100001")
+    assert "no change" in up(world)
+    assert (parent.stat().st_mode & 0o777, parent.stat().st_gid) == (0o710, 100001)
+    assert (parent / "shop").stat().st_mode & 0o777 == 0o755
+    place(world, "home: [db, web], vps: []")
+    up(world, "--force")
+    assert "hush" not in str(read_tree(parent))
 
 
 def with_state(service: str, **state: object) -> str:

@@ -87,7 +87,7 @@ def test_a_rollback_survives_a_tag_that_is_always_pulled(memory: MemoryWorld) ->
 def test_a_tag_counts_as_moved_once_all_hosts_agree_and_a_rollback_lasts(memory: MemoryWorld) -> None:
     memory.up(BOTH)
     load(memory, a="2")
-    assert (memory.up(BOTH), "--pull" in memory.output[0]) == ([], True)
+    assert (memory.up(BOTH), "--pull" in memory.output[1]) == ([], True)
     load(memory, b="2")
     memory.up(BOTH)
     assert memory.images_of("web") == ["2", "2"]

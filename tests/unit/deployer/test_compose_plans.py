@@ -90,8 +90,8 @@ def test_a_rebuilt_host_needs_its_data_back(memory: MemoryWorld, witness: str) -
 
 
 def test_a_service_does_not_return_to_its_stale_data(memory: MemoryWorld) -> None:
-    memory.up({"a": {"db": DB}, "b": {}})
-    assert memory.up({"b": {"db": DB}, "a": {}}, force=True) == ["a: remove db", "b: start db"]
+    memory.up({"a": {"db": DB, "web": WEB}, "b": {}})
+    assert memory.up({"b": {"db": DB}, "a": {"web": WEB}}, force=True) == ["a: remove db", "b: start db"]
     with pytest.raises(LocalError, match="which is on b in rows"):
         memory.rollback("a", "b")
 
@@ -193,7 +193,7 @@ def test_the_plan_says_what_changes_and_why(memory: MemoryWorld) -> None:
     web = service(depends_on={"db": {"condition": "service_started", "restart": True}})
     memory.up({"a": {"db": DB, "web": web}, "b": {"other": WEB}})
     memory.up({"a": {"db": DB | {"user": "new"}, "web": web}, "b": {"other": WEB}})
-    assert memory.output[:2] == ["a: recreate db (user changed)\nrecreate web (db is recreated)", "b: no change"]
+    assert {"a: recreate db (user changed)", "a: recreate web (db is recreated)", "b: no change"} <= set(memory.output)
 
 
 @pytest.mark.parametrize(

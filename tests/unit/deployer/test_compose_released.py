@@ -31,7 +31,13 @@ def _deployed(world: World, tmp_path: Path) -> None:
 
 
 def test_the_project_is_up_to_date(world: World) -> None:
-    assert world.weave("compose", "up") == "h1: no change\nh2: no change\nshop is up\n"
+    containers = [world.state(name)["containers"] for name in ("h1", "h2")]
+    assert world.weave("compose", "up").startswith("h1: no change\nh2: no change\n")
+    assert [world.state(name)["containers"] for name in ("h1", "h2")] == containers
+    assert [row.split()[0::6] for row in world.weave("compose", "history").splitlines()[1:]] == [
+        ["2", "good"],
+        ["3", "good"],
+    ]
 
 
 def test_a_rollback_returns_to_the_previous_release(world: World) -> None:

@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.deployer.memory_hosts import service
+from weave.deployer.compose.history import Entry, Outcome
 from weave.deployer.compose.planning.handovers import Handover
-from weave.deployer.compose.planning.plan import Intent, Remove, Start, make_plan
+from weave.deployer.compose.planning.plan import Intent, make_plan
+from weave.deployer.compose.planning.steps import Remove, Start
 from weave.deployer.compose.planning.updates import Method, Update, add_start_intervals
 from weave.deployer.compose.release import Release, parse_release
 from weave.deployer.compose.state import Container, HostState, Image, Record
@@ -14,8 +16,8 @@ from weave.deployer.compose.state import Container, HostState, Image, Record
 SITE = {"labels": {"weave.site": "shop.example.com 80"}, "networks": {"default": None}}
 START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}
 REPORT = {"Router": {"Name": "a", "Peers": []}, "IPAM": None, "IPAM6": None, "DNS": {}, "Replacements": []}
-OLD = Container("old", "web", name="shop-web-1", image_id="app", config_hash="old", uptime_s=60)
-NEW = replace(OLD, id="new", name="shop-web-2", config_hash="new")
+OLD = Container("old", "web", name="shop-web-1", image_id="app", config_hash="old", uptime_s=60, release=1)
+NEW = replace(OLD, id="new", name="shop-web-2", config_hash="new", release=None)
 
 
 def build_release(**services: dict) -> Release:
@@ -23,11 +25,16 @@ def build_release(**services: dict) -> Release:
     return parse_release({"services": services, "networks": networks, "volumes": {"rows": {"name": "rows"}}}, {})
 
 
+def good_record(host: str, number: int, **fields: object) -> Record:
+    entry = Entry(number, outcome=Outcome.GOOD, placement={host: ["web"]})
+    return Record(host, current=number, history={number: entry}, **fields)
+
+
 def plan_updates(release: Release, *containers: Container, hosts: str = "a", report: dict = REPORT) -> list[Update]:
     state = HostState(
         report,
         "/srv/shop",
-        record=Record(current=1, verified=["old"]),
+        record=good_record("a", 1),
         releases={1: build_release(web=service(user="old"))},
         containers=containers or [OLD],
         images={"app": Image("app"), "store": Image("app", frozenset({"/data"}))},
@@ -35,7 +42,7 @@ def plan_updates(release: Release, *containers: Container, hosts: str = "a", rep
     )
     plan = make_plan(Intent(dict.fromkeys(hosts, release)), dict.fromkeys(hosts, state), {})
     updates = [change.update for change in plan.changes.values() if change.update]
-    by_router = [step.update for step in plan.rollout if isinstance(step, Start) and step.update]
+    by_router = [step.update for step in plan.steps if isinstance(step, Start) and step.update]
     assert by_router == [update for update in updates if update.method is not Method.COMPOSE]
     return updates
 
@@ -97,8 +104,8 @@ def plan_move(arrivals: dict[str, int], definition: dict = WEB, *, is_removed: b
         host: HostState(
             REPORT | {"PermanentIPs": {}},
             "/srv/shop",
-            record=Record(host, current=3, verified=["old"], arrivals={"web": arrivals[host]} if has_web else {}),
-            releases={3: build_release(**{"web": definition} if has_web else {})},
+            record=good_record(host, 1, arrivals={"web": arrivals[host]} if has_web else {}),
+            releases={1: build_release(**{"web": definition} if has_web else {})},
             containers=[OLD] if has_web and not is_removed else [],
             images={"app": Image("app")},
         )
@@ -106,7 +113,7 @@ def plan_move(arrivals: dict[str, int], definition: dict = WEB, *, is_removed: b
     }
     nginx = service(depends_on={"web": {"condition": "service_started"}})
     plan = make_plan(Intent({"a": Release(), "b": build_release(web=definition, nginx=nginx)}), states, {})
-    steps = (step for step in plan.rollout if isinstance(step, Start | Remove | Handover))
+    steps = (step for step in plan.steps if isinstance(step, Start | Remove | Handover))
     return [f"start {min(step.goals)}" if isinstance(step, Start) else step for step in steps]
 
 
@@ -134,7 +141,7 @@ def test_a_repetition_hands_over_the_ips_of_a_removed_container() -> None:
 )
 def test_a_further_replica_of_a_site_starts_on_standby(definition: dict, methods: list[Method]) -> None:
     images, release = {"app": Image("app")}, build_release(web=definition)
-    record = Record("a", current=1, verified=["old"])
+    record = good_record("a", 1)
     serving = HostState(REPORT, "/srv/shop", record=record, releases={1: release}, containers=[OLD], images=images)
     states = {"a": serving, "b": HostState(REPORT, "/srv/shop", images=images)}
     plan = make_plan(Intent(dict.fromkeys(states, release)), states, {})

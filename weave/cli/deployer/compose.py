@@ -1,33 +1,20 @@
 """`weave compose`: deploy, roll back, inspect and stop a Compose project on several hosts."""
 
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
-from dataclasses import replace
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import click
 
 from weave.api.text.formatting import align_columns
-from weave.api.text.suggestions import suggest_similar_name
-from weave.api.traffic.sites import ProxyType
 from weave.cli.common import GroupWithSuggestions
-from weave.deployer.compose import monitor
-from weave.deployer.compose.data import moves
-from weave.deployer.compose.data.local_registry import LocalRegistry
-from weave.deployer.compose.deployment import Deployment, States, Target, explain_unreachable
-from weave.deployer.compose.files.copies import Bundler
-from weave.deployer.compose.files.host_file import LocalPath
+from weave.deployer.compose import commands, monitor
+from weave.deployer.compose.commands import Options, connect_hosts, require_hosts, require_services
 from weave.deployer.compose.files.source import Source, find_source
-from weave.deployer.compose.host import ProjectHost
-from weave.deployer.compose.images.builder import Builder, select_builders
-from weave.deployer.compose.planning import preconditions, restrictions
-from weave.deployer.compose.planning.plan import Intent, select_rollback
-from weave.deployer.compose.project import Project, require_deployable, select_active
-from weave.deployer.compose.release import Release
+from weave.deployer.compose.project import Project
 from weave.deployer.compose.scripts import load_script
 from weave.deployer.ssh import connect
-from weave.errors import EnvironmentFailure, LocalError
+from weave.errors import LocalError
 
 _ALL_HOSTS_ONLY = ("up", "down", "rollback")
 _EXEC_OPTIONS_WITH_VALUE = ("-e", "--env", "--index", "-u", "--user", "-w", "--workdir")
@@ -122,37 +109,9 @@ def up(
     """
     source = _find_source()
     project = source.render()
-    require_deployable(project, builds=not no_build)
-    _require_services(project, [*services, *moved])
-    selected = [*services, *moved] if services else []
-    bundler = Bundler(source, project)
-    names = _select_hosts(project, skipped)
-    drafts = {name: bundler.build(name, project.services, {}) for name in names}
-
-    def choose_target(states: States) -> Target:
-        running = {
-            container.service for state in states.values() for container in state.containers if container.is_live
-        }
-        active = select_active(project, running.union(moved), selected, names)
-        for name, state in states.items():
-            preconditions.require_connected_services(project, name, state)
-        _refuse_lost_restrictions(project, hosts, states)
-        releases = {name: bundler.build(name, active, state.attributes) for name, state in states.items()}
-        intent = _build_intent(project, releases, selected, local_paths=bundler.paths)
-        intent = replace(intent, moved=moved, unreachable=[name for name in names if name not in states])
-        return Target(intent, bundler.copies, bundler.list_copied_names(), bundler.notes, images, builder)
-
-    builder = Builder(source, project, {} if no_build else select_builders(project, selected))
-    with (
-        _connect(project, names, optional=[name for name in names if not project.placement[name]]) as hosts,
-        closing(builder),
-    ):
-        images = builder.prepare([host.ssh for host in hosts.values()], pulls=pull)
-        local = LocalRegistry(project.name, source.directory)
-        Deployment(project, hosts, local, force=force, dry_run=dry_run).run(
-            moves.extend_probes(drafts, moved), choose_target
-        )
-    if not dry_run and any(draft.services for draft in drafts.values()):
+    options = Options(skipped, dry_run, force)
+    commands.up(source, project, services, options, moved=moved, pulls=pull, builds=not no_build)
+    if not dry_run and any(project.placement[host] for host in project.placement if host not in skipped):
         click.echo(f"{project.name} is up")
 
 
@@ -161,31 +120,35 @@ def up(
 def down(skipped: Sequence[str], dry_run: bool) -> None:
     """Remove the project's containers and releases from all hosts, in reverse order. The data is kept."""
     source = _find_source()
-    project = source.render()
-    with _connect(project, _select_hosts(project, skipped)) as hosts:
-        intent = _build_intent(project, dict.fromkeys(hosts, Release()), ())
-        local = LocalRegistry(project.name, source.directory)
-        Deployment(project, hosts, local, force=False, dry_run=dry_run).run({}, lambda _: Target(intent))
+    commands.down(source, source.render(), Options(skipped, dry_run))
 
 
 @compose.command(epilog="Example: weave compose rollback")
 @_SERVICES
+@click.option(
+    "--to", "number", type=click.IntRange(min=0), metavar="RELEASE", help="Return to this release of `history`."
+)
 @_FORCE
 @_with_host_options
-def rollback(services: Sequence[str], force: bool, skipped: Sequence[str], dry_run: bool) -> None:
-    """Return all services, or some, to the release from before the last deployment. Data is not rolled back."""
+def rollback(services: Sequence[str], number: int | None, force: bool, skipped: Sequence[str], dry_run: bool) -> None:
+    """Reject the release of the latest `up`, and return all services, or some, to the newest good release before it.
+
+    Data is not rolled back, and no job and no `pre_start` runs. Without another `up`, a repetition changes nothing.
+    """
     source = _find_source()
     project = source.render()
-    _require_services(project, services)
-
-    def choose_target(states: States) -> Target:
-        return Target(_build_intent(project, select_rollback(states, project.placement), services))
-
-    with _connect(project, _select_hosts(project, skipped)) as hosts:
-        local = LocalRegistry(project.name, source.directory)
-        Deployment(project, hosts, local, force=force, dry_run=dry_run).run({}, choose_target)
+    commands.rollback(source, project, services, Options(skipped, dry_run, force), number)
     if not dry_run:
         click.echo(f"{project.name} is rolled back")
+
+
+@compose.command(epilog="Example: weave compose history")
+def history() -> None:
+    """List the releases, with their time, author, Git commit, changed services and outcome."""
+    project = _find_source().render()
+    with connect_hosts(project, list(project.placement), optional=project.placement) as hosts:
+        rows = list(monitor.list_history(monitor.read_states(hosts)))
+    click.echo("\n".join(align_columns(rows)))
 
 
 @compose.command(epilog="Example: weave compose ps")
@@ -193,8 +156,8 @@ def rollback(services: Sequence[str], force: bool, skipped: Sequence[str], dry_r
 def ps(services: Sequence[str]) -> None:
     """List the containers of all reachable hosts, with their health, image and release."""
     project = _find_source().render()
-    _require_services(project, services)
-    with _connect(project, list(project.placement), optional=project.placement) as hosts:
+    require_services(project, services)
+    with connect_hosts(project, list(project.placement), optional=project.placement) as hosts:
         rows = list(monitor.list_rows(monitor.read_containers(hosts, services)))
     click.echo("\n".join(align_columns(rows)))
 
@@ -208,9 +171,9 @@ def ps(services: Sequence[str]) -> None:
 def logs(services: Sequence[str], follow: bool, tail: int | None) -> None:
     """Print the merged logs of all reachable hosts."""
     project = _find_source().render()
-    _require_services(project, services)
+    require_services(project, services)
     options = [f"--tail={'all' if tail is None else tail}", *(["--follow"] if follow else [])]
-    with _connect(project, list(project.placement), optional=project.placement) as hosts:
+    with connect_hosts(project, list(project.placement), optional=project.placement) as hosts:
         monitor.print_logs(hosts, project.name, monitor.read_containers(hosts, services), options)
 
 
@@ -227,7 +190,7 @@ def execute(arguments: Sequence[str]) -> None:
     while position < len(arguments) - 1 and arguments[position].startswith("-"):
         position += 2 if arguments[position] in _EXEC_OPTIONS_WITH_VALUE else 1
     service = arguments[min(position, len(arguments) - 1)]
-    _require_services(project, [service])
+    require_services(project, [service])
     names = project.hosts_of(service)
     if len(names) != 1:
         raise LocalError(f"{service} is listed on {', '.join(names) or 'no host'}; choose one with --host HOST")
@@ -241,66 +204,10 @@ def _pass_to_host(ctx: click.Context, arguments: Sequence[str]) -> None:
     assert ctx.parent is not None
     project = _find_source().render()
     name = ctx.parent.params["host"]
-    _require_listed(project, [name])
+    require_hosts(project, [name])
     _run_on_host(project, name, arguments)
 
 
 def _run_on_host(project: Project, name: str, arguments: Sequence[str]) -> None:
     with connect([name], asks_for_password=not (sys.stdin.isatty() and sys.stdout.isatty())) as (host,):
         raise click.exceptions.Exit(host.run_attached(load_script("compose"), project.name, *arguments))
-
-
-def _require_services(project: Project, names: Collection[str]) -> None:
-    listed = {service for services in project.placement.values() for service in services}
-    for name in names:
-        if name not in listed and name not in project.errors:
-            raise LocalError(f"x-weave.hosts lists no service {name!r}{suggest_similar_name(name, listed)}")
-
-
-def _require_listed(project: Project, names: Collection[str]) -> None:
-    for name in names:
-        if name not in project.placement:
-            raise LocalError(f"x-weave.hosts has no host {name!r}, only {', '.join(project.placement)}")
-
-
-def _select_hosts(project: Project, skipped: Collection[str]) -> list[str]:
-    _require_listed(project, skipped)
-    names = [name for name in project.placement if name not in skipped]
-    if not names:
-        raise click.UsageError("--skip-host leaves out all hosts")
-    return names
-
-
-@contextmanager
-def _connect(
-    project: Project, names: Sequence[str], *, optional: Collection[str] = ()
-) -> Iterator[dict[str, ProjectHost]]:
-    with ExitStack() as stack:
-        try:
-            connected = stack.enter_context(connect(names, optional=optional))
-        except EnvironmentFailure as exc:
-            raise explain_unreachable(exc) from exc
-        yield {ssh.name: ProjectHost(ssh, project.name) for ssh in connected}
-
-
-def _build_intent(
-    project: Project,
-    releases: Mapping[str, Release],
-    selected: Collection[str],
-    local_paths: Mapping[str, LocalPath] = frozendict(),
-) -> Intent:
-    skipped = {host: services for host, services in project.placement.items() if host not in releases}
-    return Intent(releases, skipped, selected, project.unlisted, local_paths, proxy=project.proxy)
-
-
-def _refuse_lost_restrictions(project: Project, hosts: Mapping[str, ProjectHost], states: States) -> None:
-    reasons = list(restrictions.list_unenforced_labels(project, states))
-    if services := restrictions.list_sites_with_logins(project):
-        proxies = next(iter(hosts.values())).list_proxies()
-        if proxies and all(proxy["Type"] != ProxyType.TRAEFIK for proxy in proxies):
-            reasons += map(restrictions.describe_login_behind_caddy, services)
-    for name, host in hosts.items():
-        if keys := restrictions.select_first_swaps(project, name, states):
-            reasons += restrictions.list_swap_risks(project, name, keys, states[name], host.read_firewall_rules())
-    if reasons:
-        raise LocalError(f"{'. '.join(dict.fromkeys(reasons))}. Nothing was changed")

@@ -1,54 +1,43 @@
 """Read the hosts, make a plan, print it, and carry it out under the hosts' locks: `up`, `down` and `rollback`."""
 
 import getpass
+import hashlib
 import os
 import socket
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
 import click
 
-from weave.api.diagnosis.check import CheckReport
-from weave.api.diagnosis.severity import BROKEN
 from weave.api.networks import NetworkReport
-from weave.api.text.check import format_finding
-from weave.deployer.compose.data import data_guard, moves, places
+from weave.deployer.compose.data import data_guard, places
 from weave.deployer.compose.data.data_guard import Risk
 from weave.deployer.compose.data.local_registry import LocalRegistry
 from weave.deployer.compose.data.mover import Mover
 from weave.deployer.compose.data.moves import Move
-from weave.deployer.compose.executor import Executor
+from weave.deployer.compose.executor import Executor, list_checked_ids, print_step, report_check
 from weave.deployer.compose.files.copies import MAX_FILES, Entry
-from weave.deployer.compose.host import ProjectHost
-from weave.deployer.compose.images import pruning, transfer
+from weave.deployer.compose.history import Command, list_rollback_targets
+from weave.deployer.compose.host import ProjectHost, in_parallel
 from weave.deployer.compose.images.builder import Builder
 from weave.deployer.compose.images.pins import as_adopted
-from weave.deployer.compose.images.resolver import ImagePlan, ImageRequest, ImageStep, plan_images
-from weave.deployer.compose.planning import health, preconditions
-from weave.deployer.compose.planning.plan import (
-    CreateNetwork,
-    Intent,
-    Plan,
-    SetProxy,
-    Step,
-    begin_record,
-    commit_record,
-    make_plan,
-)
+from weave.deployer.compose.images.resolver import Build, ImageRequest, Pull, plan_images
+from weave.deployer.compose.planning import health, preconditions, revisions
+from weave.deployer.compose.planning.plan import Intent, Plan, make_plan
+from weave.deployer.compose.planning.rollback import is_kept
+from weave.deployer.compose.planning.steps import Stage, Step, WriteRecords
 from weave.deployer.compose.project import Project
+from weave.deployer.compose.recorder import Recorder
 from weave.deployer.compose.release import Release
-from weave.deployer.compose.state import Container, HostState, Record, Registry
+from weave.deployer.compose.state import HostState, checksum_copy
 from weave.errors import EnvironmentFailure, LocalError
 
 LOCK_TIMEOUT_S = 900.0
 """How long a deployment waits for another one."""
 LOCK_POLL_S = 2.0
-CHECK_TIMEOUT_S = 120.0
-"""How long the final check waits for starting containers."""
 
 States = Mapping[str, HostState]
 
@@ -65,12 +54,13 @@ class Target:
     images: ImageRequest = field(default_factory=ImageRequest)
     builder: Builder | None = None
 
-
-def in_parallel[T](hosts: Iterable[str], function: Callable[[str], T]) -> dict[str, T]:
-    """Call a function for each host."""
-    names = list(hosts)
-    with ThreadPoolExecutor(max(1, len(names))) as pool:
-        return dict(zip(names, pool.map(function, names), strict=True))
+    @property
+    def checksums(self) -> dict[str, str]:
+        """Return the `checksum_copy` of each copy."""
+        return {
+            digest: checksum_copy(hashlib.sha256(content).hexdigest() for _, content in entries)
+            for digest, entries in self.copies.items()
+        }
 
 
 class Deployment:
@@ -85,7 +75,7 @@ class Deployment:
         self._force = force
         self._dry_run = dry_run
         self._probed: Mapping[str, Release] = {}
-        self._registry: Registry = {}
+        self._recorder = Recorder(hosts, local, {})
 
     def run(self, probed: Mapping[str, Release], choose_target: Callable[[States], Target]) -> None:
         """Deploy the target. `probed` has the target's images and mounts, if they are known before the hosts' state."""
@@ -99,29 +89,36 @@ class Deployment:
                 states = self._read_again(states)
             networks, proxies = self._list_networks(target, states), self._list_proxies(target)
             target = replace(target, intent=replace(target.intent, known_networks=networks, known_proxies=proxies))
-            plan, images = self._plan(target, states)
-            self._require_consent(plan, target, images.states)
-            self._print(plan, images, target)
-            if self._dry_run:
+            checksums = target.checksums
+            states = {name: revisions.distrust_damaged_copies(state, checksums) for name, state in states.items()}
+            plan, notes = self._plan(target, states)
+            self._require_consent(plan, target, plan.states)
+            self._print_notes(plan, target, notes)
+            if not plan.has_work:
+                self._check_unchanged(plan, target)
                 return
-            if not self._has_work(plan, images) and self._has_passed_first_check(states):
-                self._save_registry(plan.places)
+            if self._dry_run:
+                for step in plan.steps:
+                    print_step(step, self._hosts)
                 return
             with ExitStack() as locks:
-                if self._lock(self._list_involved(plan, states), states, locks):
-                    plan, images = self._bring_images(plan, images, target, states)
-                    self._execute(plan, target, images.states)
+                if self._lock(plan.involved, states, locks):
+                    self._execute(plan, target, states)
                     return
 
-    def _plan(self, target: Target, states: States) -> tuple[Plan, ImagePlan]:
-        """Pin the images, and plan for the hosts as they will be with those images."""
+    def _plan(self, target: Target, states: States) -> tuple[Plan, Mapping[str, Sequence[str]]]:
+        """Pin the images, and plan for the hosts as they will be with those images. Also return the notes on images."""
         images = plan_images(self._project.name, target.images, target.intent.releases, states, target.intent.scope)
-        intent = replace(target.intent, releases=images.releases)
-        plan = make_plan(intent, images.states, self._registry)
-        if self._has_work(plan, images):
-            images = replace(images, states=self._validate(plan, images.states))
-            plan = make_plan(intent, images.states, self._registry)
-        return plan, images
+        intent = replace(target.intent, releases=images.releases, image_steps=images.steps, tags=images.tags)
+        plan = make_plan(intent, images.states, self._recorder.registry)
+        if plan.has_work:
+            states = self._validate(plan, images.states)
+            if not all(state.revision_of(row) for state in states.values() for row in state.containers):
+                plan = make_plan(intent, states, self._recorder.registry)  # Compose's hashes identify such containers
+        steps = [
+            Mover(step, self._hosts, plan.states).measure() if isinstance(step, Move) else step for step in plan.steps
+        ]
+        return replace(plan, steps=steps), images.notes
 
     def _read_when_unlocked(self, deadline: float) -> States:
         first = next((name for name, release in self._probed.items() if release.active and not self._dry_run), None)
@@ -141,7 +138,8 @@ class Deployment:
             announced, first = owner, None
             time.sleep(LOCK_POLL_S)
         preconditions.require_all_hosts_listed(self._project, states)
-        self._registry = places.merge([self._local.load(), *(state.record.registry for state in states.values())])
+        registry = places.merge([self._local.load(), *(state.record.registry for state in states.values())])
+        self._recorder = Recorder(self._hosts, self._local, registry)
         return states
 
     def _read(self, name: str, checker: str | None = None) -> HostState:
@@ -169,19 +167,6 @@ class Deployment:
         if not target.intent.proxy:
             return []
         return [proxy["Workload"] for proxy in next(iter(self._hosts.values())).list_proxies()]
-
-    def _list_involved(self, plan: Plan, states: States) -> list[str]:
-        """Return the hosts that get a record. A host that has never had a service stays untouched."""
-        return [
-            name
-            for name, state in states.items()
-            if plan.releases[name].services or state.containers or state.record.host
-        ]
-
-    def _has_work(self, plan: Plan, images: ImagePlan) -> bool:
-        records = [images.states[name].record for name in self._list_involved(plan, images.states)]
-        is_committed = all((record.current, record.pending) == (plan.number, None) for record in records)
-        return bool(plan.changes or plan.preparation or images.fetches or images.steps) or not is_committed
 
     def _validate(self, plan: Plan, states: States) -> States:
         releases = {
@@ -217,57 +202,31 @@ class Deployment:
                         f"(to keep the host's files, mount {path} instead)",
                     )
 
-    def _print(self, plan: Plan, images: ImagePlan, target: Target) -> None:
-        states = images.states
-        described = [(move.host, Mover(move, self._hosts, states).describe()) for move in plan.moves]
+    def _print_notes(self, plan: Plan, target: Target, image_notes: Mapping[str, Sequence[str]]) -> None:
         for service in sorted(set(target.intent.moved).difference(*(move.successors for move in plan.moves))):
             click.echo(f"{service} has no data to move")
+        changed = {host for host, _ in plan.changes}
+        changed.update(step.host for step in plan.certain_steps if isinstance(step, Pull | Build))
         for name, host in self._hosts.items():
-            lines = [line for other, line in described if other == name]
-            lines += [change.describe(service) for (other, service), change in plan.changes.items() if other == name]
-            lines += transfer.describe(images, name)
-            for step in plan.preparation:
-                if isinstance(step, CreateNetwork) and step.host == name:
-                    lines.append(f"create the external network {step.arguments[-1]}")
-                elif isinstance(step, SetProxy) and step.host == name:
-                    lines.append(f"{step.action} the proxy {step.workload}")
-            if lines and plan.releases[name].services and states[name].record.current is None:
-                lines.insert(0, f"deploy to {states[name].directory}")
-            host.ssh.say("\n".join([*(lines or ["no change"]), *target.notes.get(name, ()), *images.notes[name]]))
+            lines = [*target.notes.get(name, ()), *image_notes[name]]
+            host.ssh.say("\n".join(lines if name in changed else ["no change", *lines]))
 
-    def _has_passed_first_check(self, states: States) -> bool:
-        """Return whether the check that ran beside the reading has found no fault of this project."""
-        containers = [container for state in states.values() for container in state.containers]
+    def _check_unchanged(self, plan: Plan, target: Target) -> None:
+        """Use the check that ran beside the reading, unless it has found a fault of this project."""
+        if self._dry_run:
+            return
+        self._recorder.save_registry(plan.places)
+        ids = list_checked_ids(plan, plan.states)
         for host in self._hosts.values():
-            if host.first_check is not None:
-                if any(map(health.fails_deployment, health.select_findings(host.first_check, self._ids(containers)))):
-                    return False
-                return self._report_check(host, host.first_check, containers)
-        return not any(release.active for release in self._probed.values())
-
-    def _ids(self, containers: Iterable[Container]) -> set[str]:
-        return {container.id for container in containers if container.service not in self._project.unlisted}
-
-    def _await_check(self, host: ProjectHost, containers: Iterable[Container]) -> CheckReport:
-        """Repeat the check while its result may improve. The restart loop of another project delays nothing."""
-        deadline, ids = time.monotonic() + CHECK_TIMEOUT_S, self._ids(containers)
-        while True:
-            report = host.check()
-            if not health.may_pass_later(report, ids) or time.monotonic() >= deadline:
-                return report
-
-    def _report_check(self, host: ProjectHost, report: CheckReport, containers: Iterable[Container]) -> bool:
-        findings = health.select_findings(report, self._ids(containers))
-        host.ssh.say("\n".join(map(format_finding, findings)))
-        if any(map(health.fails_deployment, findings)):
-            return False
-        if any(finding["State"] == BROKEN for finding in report["Findings"]):
-            host.ssh.say(f"`weave check` reports other problems, such as: {report['Verdict']['Text']}")
-        return True
+            report = host.first_check
+            if report is not None and not any(map(health.fails_deployment, health.select_findings(report, ids))):
+                report_check(host, report, ids)
+                return
+        self._make_executor(plan, target).run(plan.steps)
 
     def _lock(self, names: Collection[str], states: States, locks: ExitStack) -> bool:
         """Lock some hosts in an order that all operators share. Return False if another deployment was faster."""
-        owner = f"{_find_user()}@{socket.gethostname()}, pid {os.getpid()}, since {time.strftime('%F %T %Z')}"
+        owner = f"{describe_operator()}, pid {os.getpid()}, since {time.strftime('%F %T %Z')}"
         for name in sorted(names, key=lambda name: states[name].report["Router"]["Name"]):
             locks.callback(self._unlock, name)
             if not self._hosts[name].lock(owner, states[name]):
@@ -279,109 +238,31 @@ class Deployment:
             self._hosts[name].unlock()
 
     def _execute(self, plan: Plan, target: Target, states: States) -> None:
-        self._run_steps(plan.preparation, plan, target, states)
-        states = moves.predict_states(states, plan.moves)
-        involved = self._list_involved(plan, states)
-        # A host without a record counts as rebuilt, so it needs one before any copy has an approved place of it.
-        self._write_records(plan, states, plan.places, [name for name in involved if not states[name].record.host])
-        records = self._write_records(plan, states, _approve(plan.places, plan), involved)
+        """Plan again after each pull or build, because its image may be new, and may declare other volumes."""
+        while True:
+            self._run_steps(plan.certain_steps, plan, target)
+            fetched = {step for step in plan.certain_steps if isinstance(step, Pull | Build)}
+            if not fetched:
+                return
+            target = replace(target, images=replace(target.images, fetched={*target.images.fetched, *fetched}))
+            old, (plan, _) = plan, self._plan(target, self._read_again(states))
+            if plan.risks != old.risks:
+                self._require_consent(plan, target, plan.states)
+            if not plan.has_work:  # the target that was recorded before the fetch is void
+                plan = replace(plan, steps=[WriteRecords(plan.number, Stage.TARGET), *plan.steps])
+
+    def _run_steps(self, steps: Sequence[Step], plan: Plan, target: Target) -> None:
         try:
-            self._run_steps(plan.rollout, plan, target, states, records)
+            self._make_executor(plan, target).run(steps)
         except EnvironmentFailure as exc:
             with suppress(EnvironmentFailure):  # the next deployment finds the same evidence on the hosts
-                self._record_failure(states, records)
-            can_return = plan.number is not None and any(record.current is not None for record in records.values())
-            hint = "; `weave compose rollback` returns all hosts to the previous release" if can_return else ""
-            if plan.moves:
-                hint = "; no data is lost, and repeating the command continues the move"
-            raise EnvironmentFailure(f"{str(exc).rstrip('.')}. The deployment has stopped{hint}") from exc
-        self._commit(plan, states, records)
+                self._recorder.record_failure(plan)
+            raise EnvironmentFailure(f"{str(exc).rstrip('.')}. The deployment has stopped{_advise(plan)}") from exc
 
-    def _run_steps(
-        self,
-        steps: Iterable[Step],
-        plan: Plan,
-        target: Target,
-        states: States,
-        records: Mapping[str, Record] = frozendict(),
-    ) -> None:
-        record_move = partial(self._record_move, plan, states, records)
-        Executor(plan, self._hosts, states, target.copies, self._project.services).run(steps, record_move)
-
-    def _record_move(self, plan: Plan, states: States, records: Mapping[str, Record], move: Move) -> None:
-        """Transfer the places. The origin's record comes first, because it voids that host's `started.json`."""
-        located = places.locate(self._registry, self._observe(states, records))
-        self._registry = places.revise(self._registry, _approve(moves.transfer_places(located, [move]), plan))
-        for name in sorted(records, key=lambda name: name != move.origin):
-            self._hosts[name].write_record(replace(records[name], registry=self._registry))
-        self._local.save(self._registry)
-
-    def _bring_images(self, plan: Plan, images: ImagePlan, target: Target, states: States) -> tuple[Plan, ImagePlan]:
-        """Plan again after each pull or build, because its image may be new, and may declare other volumes."""
-        while images.fetches:
-            self._run_image_steps(images.fetches, target)
-            target = replace(target, images=replace(target.images, fetched={*target.images.fetched, *images.fetches}))
-            old = plan
-            plan, images = self._plan(target, self._read_again(states))
-            if plan.risks != old.risks:
-                self._require_consent(plan, target, images.states)
-            for (name, service), change in plan.changes.items():
-                if old.changes.get((name, service)) != change:
-                    self._hosts[name].ssh.say(change.describe(service))
-        self._run_image_steps(images.steps, target)
-        return plan, images
-
-    def _run_image_steps(self, steps: Sequence[ImageStep], target: Target) -> None:
-        names = sorted({step.host for step in steps})
-        in_parallel(names, lambda name: transfer.run_steps(self._hosts[name], steps, target.builder))
-
-    def _write_records(
-        self, plan: Plan, states: States, located: places.Places, names: Iterable[str]
-    ) -> dict[str, Record]:
-        self._save_registry(located)
-        records = {name: begin_record(plan, name, states[name], self._registry) for name in names}
-        for name, record in records.items():
-            self._hosts[name].write_record(record)
-        return records
-
-    def _observe(self, states: States, records: Mapping[str, Record]) -> dict[str, HostState]:
-        """Return the states after the rollout."""
-        containers = in_parallel(records, lambda name: self._hosts[name].list_containers())
-        return {
-            name: replace(state, record=records[name], containers=containers[name], last_started=())
-            if name in records
-            else state
-            for name, state in states.items()
-        }
-
-    def _record_failure(self, states: States, records: Mapping[str, Record]) -> None:
-        self._save_registry(places.locate(self._registry, self._observe(states, records)))
-        for name, record in records.items():
-            self._hosts[name].write_record(replace(record, registry=self._registry))
-
-    def _commit(self, plan: Plan, states: States, records: Mapping[str, Record]) -> None:
-        after = self._observe(states, records)
-        located = places.locate(self._registry, after)
-        kept = places.retire(located, after, plan.placement, plan.new_places)
-        self._save_registry(kept)
-        for name, record in records.items():
-            state = after[name]
-            retired = places.list_retired([*record.moved, *(place.source for place in located[name])], kept[name])
-            committed = commit_record(plan, state, replace(record, registry=self._registry, moved=retired))
-            self._hosts[name].write_record(committed, _list_needed_files(plan.releases[name], committed, state))
-            releases = [] if plan.number is None else [plan.releases[name], state.get_release(committed.previous)]
-            transfer.prune(self._hosts[name], pruning.list_unneeded(state, releases))
-        checker = next((self._hosts[name] for name in records if plan.releases[name].active), None)
-        containers = [container for state in after.values() for container in state.containers]
-        if checker is not None and not self._report_check(checker, self._await_check(checker, containers), containers):
-            raise EnvironmentFailure(
-                f"{self._project.name} is deployed, but does not work: {checker.ssh.name}: `weave check` fails with "
-                "the findings above"
-            )
-
-    def _save_registry(self, located: places.Places) -> None:
-        self._registry = places.revise(self._registry, located)
-        self._local.save(self._registry)
+    def _make_executor(self, plan: Plan, target: Target) -> Executor:
+        return Executor(
+            plan, self._hosts, self._recorder, copies=target.copies, builder=target.builder, project=self._project
+        )
 
 
 def explain_unreachable(error: EnvironmentFailure) -> EnvironmentFailure:
@@ -391,16 +272,18 @@ def explain_unreachable(error: EnvironmentFailure) -> EnvironmentFailure:
     )
 
 
-def _approve(located: places.Places, plan: Plan) -> places.Places:
-    return {name: {*own, *plan.new_places.get(name, ())} for name, own in located.items()}
+def _advise(plan: Plan) -> str:
+    if plan.moves:
+        return "; no data is lost, and repeating the command continues the move"
+    targets = list_rollback_targets(plan.history)
+    if plan.entry.command is Command.UP and targets and is_kept(targets[0], plan.states):
+        return f"; `weave compose rollback` returns all hosts to release {targets[0].number}"
+    return ""
 
 
-def _list_needed_files(release: Release, record: Record, state: HostState) -> list[str]:
-    """Return the releases and the copies that the current release, the previous release or a container needs."""
-    digests = {source.rpartition("/.weave/files/")[2] for row in state.containers for source in row.bind_sources}
-    digests = (digests & state.digests) | release.digests | state.get_release(record.previous).digests
-    numbers = [number for number in (record.current, record.previous) if number is not None]
-    return [*(f"releases/{number}" for number in numbers), *(f"files/{digest}" for digest in sorted(digests))]
+def describe_operator() -> str:
+    """Return the user and the machine that run this command."""
+    return f"{_find_user()}@{socket.gethostname()}"
 
 
 def _find_user() -> str:

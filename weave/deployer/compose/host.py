@@ -5,7 +5,7 @@ weave keeps its own files in `.weave/` in the project's directory, which only ro
     releases/N/     compose.json and manifest.json of a release, and unpinned.yaml for `compose pull`
     compose.json    a link to the Compose file of the current release
     files/DIGEST    the copies of configs, secrets and mounts, which the releases share
-    data.json       the `Record`
+    data.json       the `Record`, with the history
     ledger          the image references that weave has created
     started.json    the containers after the last start, until the record has their places
     lock, lease     the owner of the lock, and the time of its last activity
@@ -15,9 +15,12 @@ own, so it finishes without ssh. Each step first verifies the owner, so a deploy
 """
 
 import json
+import posixpath
 import re
 from collections import defaultdict
-from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from itertools import batched
 from typing import Any
@@ -40,12 +43,15 @@ from weave.deployer.compose.state import (
     Image,
     LedgerEntry,
     Record,
+    checksum_copy,
     format_record,
+    list_container_releases,
     parse_container,
     parse_record,
 )
 from weave.deployer.ssh import LONG_STEP_TIMEOUT_S, Host, Result
 from weave.errors import EnvironmentFailure
+from weave.model.containers.deployments import PROJECTS
 
 MAX_PATHS_PER_COMMAND = 250
 """ssh passes a command as one argument, which Linux limits to 128 KiB."""
@@ -54,6 +60,15 @@ _VALIDATE = load_script("project") + 'DIRECTORY=$1; compose - config --hash "*"'
 _UNLOCK = 'cd "$1/.weave"; [ "$(cat lock)" != "$2" ] || rm -f lease'
 _STOP = 'compose - stop -- "$@"'
 _CHECK = "weave check --wait 1s --json"
+
+
+def in_parallel[T](hosts: Iterable[str], function: Callable[[str], T]) -> dict[str, T]:
+    """Call a function for each host."""
+    names = list(hosts)
+    if len(names) <= 1:
+        return {name: function(name) for name in names}
+    with ThreadPoolExecutor(len(names)) as pool:
+        return dict(zip(names, pool.map(function, names), strict=True))
 
 
 class ProjectHost:
@@ -87,10 +102,10 @@ class ProjectHost:
         """Return the project's containers, except those of `docker compose run`. This also renews the lease."""
         step = "list the containers"
         sections = self._read_sections(step, load_script("list_containers"), self._name, self._owner)
-        record = self.ssh.parse_json(step, sections["data.json"] or "{}").get("record", {})
+        releases = list_container_releases(self.ssh.parse_json(step, sections["data.json"] or "{}"))
         rows = self.ssh.parse_json(step, sections["containers"])
         return [
-            replace(container, release=record["current"]) if container.id in record.get("verified", ()) else container
+            replace(container, release=releases.get(container.id, container.release))
             for container in (parse_container(row, float(sections["now"])) for row in rows)
         ]
 
@@ -138,11 +153,20 @@ class ProjectHost:
 
     def upload(self, number: int, archive: bytes) -> None:
         """Store a release and its new copies."""
-        self._perform(f"upload release {number}", load_script("upload"), str(number), stdin=archive)
+        self.run_step(f"upload release {number}", load_script("upload"), str(number), stdin=archive)
+
+    def protect(self) -> None:
+        """Close the parent of the project's directory to the host's other users."""
+        self.run_step(f"close {PROJECTS}", load_script("protect"))
+
+    def prune(self, numbers: Iterable[int], digests: Iterable[str]) -> None:
+        """Delete all releases and copies except these."""
+        kept = [*(f"releases/{number}" for number in numbers), *(f"files/{digest}" for digest in digests)]
+        self.run_step("delete old releases", load_script("prune"), *kept)
 
     def create_network(self, arguments: Sequence[str]) -> None:
         """Run `docker network create`."""
-        self._perform(f"create the network {arguments[-1]}", 'docker network create "$@"', *arguments)
+        self.run_step(f"create the network {arguments[-1]}", 'docker network create "$@"', *arguments)
 
     def start(  # the parts of one step, which must not be interrupted
         self,
@@ -150,7 +174,6 @@ class ProjectHost:
         services: Collection[str],
         *,
         recreated: Collection[str],
-        kept: Collection[str] = (),
         has_new_network: bool = False,
         jobs: Collection[str] = (),
         removed: Mapping[str, Model] = frozendict(),
@@ -158,16 +181,11 @@ class ProjectHost:
     ) -> None:
         """Remove some services, write files, start the services of a release, and wait for the jobs among them.
 
-        Each file has a path, the digest of its new content, and the SHA-256 that it must still have.
+        Only the `recreated` services lose their containers. Each file has a path, the digest of its new content, and
+        the SHA-256 that it must still have.
         """
-        groups = (sorted(set(services) - {*recreated, *kept}), recreated, removed, jobs)
-        arguments = (
-            str(number),
-            *map(" ".join, groups),
-            "1" * has_new_network,
-            " ".join(kept),
-            *(*file for file in files),
-        )
+        groups = ([name for name in services if name not in recreated], recreated, removed, jobs)
+        arguments = (str(number), *map(" ".join, groups), "1" * has_new_network, *(*file for file in files))
         self._perform(
             f"start {', '.join(services)}" if services else "prepare an update",
             load_script("start"),
@@ -202,28 +220,23 @@ class ProjectHost:
         """Start the stopped containers of some services."""
         self._perform(f"start {', '.join(services)} again", 'docker start "$@"', *container_ids)
 
-    def write_record(self, record: Record, kept: Collection[str] | None = None) -> None:
-        """Replace the record. With `kept`, remove all other releases and copies."""
-        step = "write the record"
-        number = record.pending if record.current is None else record.current
-        arguments = ("" if number is None else str(number), *(() if kept is None else (" ".join(kept),)))
+    def write_record(self, record: Record, linked: int | None) -> None:
+        """Replace the record, and link the release that the router and `--host` use."""
         text = json.dumps(format_record(record))
-        self.ssh.require_success(
-            step, self._run_step(step, load_script("write_record"), *arguments, stdin=text.encode())
-        )
+        self.run_step("write the record", load_script("write_record"), str(linked), stdin=text.encode())
 
     def check(self) -> CheckReport:
         """Run `weave check` once, after gossip has spread the new containers."""
         step = "run weave check"
-        result = self.ssh.attempt(step, _CHECK)
+        result = self.ssh.run(step, _CHECK, timeout_s=LONG_STEP_TIMEOUT_S)
         if not result.stdout:  # with a report, the status may be due to another project
             self.ssh.require_success(step, result)
         report: CheckReport = self.ssh.parse_json(step, result.stdout)
         return report
 
-    def run_step(self, step: str, script: str, *arguments: str) -> str:
+    def run_step(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> str:
         """Run a step in `.weave/` that must succeed, and return its output with its errors."""
-        return self.ssh.require_success(step, self._run_step(step, script, *arguments)).stdout
+        return self.ssh.require_success(step, self._run_step(step, script, *arguments, stdin=stdin)).stdout
 
     def pipe(self, step: str, script: str, *arguments: str, stdin: Iterable[bytes] = ()) -> Generator[bytes]:
         """Run a step whose input or output is a stream, as `Host.pipe` does. It keeps the lock, but ends with ssh."""
@@ -275,7 +288,7 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
     def load(name: str, default: str = "{}") -> Any:
         return json.loads(sections.get(name, default))
 
-    numbers = [match[1] for name in sections if (match := re.fullmatch(r"releases/(\d+)/compose\.json", name))]
+    directory, digests = sections["directory"].rstrip("/"), sections.get("digests", "").split()
     now = float(sections["now"])
     report = load("report")
     if "Replacements" not in report:
@@ -285,19 +298,17 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
         )
     state = HostState(
         report=report,
-        directory=sections["directory"].rstrip("/"),
+        directory=directory,
         home=sections["home"],
         containers=[parse_container(row, now) for row in load("containers")],
-        last_started=[parse_container(row, now) for row in load("started.json", "[]")],
-        releases={
-            int(number): parse_release(
-                load(f"releases/{number}/compose.json"), load(f"releases/{number}/manifest.json")
-            )
-            for number in numbers
-        },
-        digests=frozenset(sections.get("digests", "").split()),
+        last_started=[parse_container(row, now) for row in json.loads(sections.get("started.json") or "[]")],
+        releases=_parse_releases(sections),
+        digests=frozenset(digests),
+        checksums=_parse_checksums(sections.get("checksums", ""), digests),
         networks={network["Name"]: network for network in load("networks")},
         volumes=frozenset(sections["volumes"].split()),
+        volume_definitions={row["Name"]: row for row in json.loads(sections["own volumes"].strip() or "[]")},
+        is_exposed=posixpath.dirname(directory) == PROJECTS and not sections["mode"].strip().endswith("0"),
         platform=sections["platform"].strip(),
         ledger=[
             LedgerEntry(image_id, reference, is_pin=origin != "fetched", is_brought=origin != "pinned")
@@ -321,10 +332,27 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
             image = parse_image(rows[0])
             images |= dict.fromkeys((source, canonicalize(source), *image.references), image)
     record = parse_record(load("data.json"), host, state)
-    known = (record.current, record.previous, record.pending)  # another directory is from an interrupted upload
-    releases = {number: release for number, release in state.releases.items() if number in known}
+    releases = {number: release for number, release in state.releases.items() if number in record.history}
     state = replace(state, record=record, releases=releases, images=images, contents=contents)
     return replace(state, attributes={**record.attributes, **_parse_attributes(sections, state.current)})
+
+
+def _parse_releases(sections: Mapping[str, str]) -> dict[int, Release]:
+    """Return the stored releases. An upload of weave 4.0.0 that a power cut has emptied counts as absent."""
+    releases = {}
+    for name, text in sections.items():
+        if match := re.fullmatch(r"releases/(\d+)/compose\.json", name):
+            with suppress(json.JSONDecodeError):
+                manifest = json.loads(sections.get(f"releases/{match[1]}/manifest.json", "{}"))
+                releases[int(match[1])] = parse_release(json.loads(text), manifest)
+    return releases
+
+
+def _parse_checksums(listing: str, digests: Iterable[str]) -> dict[str, str]:
+    files = defaultdict(list)
+    for sha256, digest in re.findall(r"^\\?([0-9a-f]{64})  files/([0-9a-f]+)", listing, re.MULTILINE):
+        files[digest].append(sha256)
+    return {digest: checksum_copy(files[digest]) for digest in digests}
 
 
 def _find_running_replacement(state: HostState) -> str:

@@ -1,16 +1,18 @@
-"""`weave compose ps` and `logs`: the containers of all reachable hosts. Neither needs the router or the lock."""
+"""`weave compose ps`, `logs` and `history`: what all reachable hosts have. None of them needs the lock."""
 
 import heapq
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from subprocess import Popen
 
 import click
 
-from weave.deployer.compose.deployment import in_parallel
-from weave.deployer.compose.host import ProjectHost
-from weave.deployer.compose.state import Container
+from weave.deployer.compose.host import ProjectHost, in_parallel
+from weave.deployer.compose.planning.rollback import is_kept
+from weave.deployer.compose.release import Release
+from weave.deployer.compose.state import Container, HostState, merge_histories
 from weave.deployer.ssh import blank_control_characters
 from weave.errors import EnvironmentFailure, LocalError
 
@@ -22,19 +24,47 @@ Containers = Mapping[str, Sequence[Container]]
 
 
 def read_containers(hosts: Mapping[str, ProjectHost], services: Collection[str]) -> Containers:
-    """Return the containers of some services, or of all. A host that does not answer is reported, and left out."""
+    """Return the containers of some services, or of all."""
+    containers = _read_answering(hosts, lambda host: host.list_containers())
+    return {name: [row for row in rows if not services or row.service in services] for name, rows in containers.items()}
 
-    def read(name: str) -> list[Container] | None:
+
+def read_states(hosts: Mapping[str, ProjectHost]) -> dict[str, HostState]:
+    """Return the records and the releases of the hosts."""
+    return _read_answering(hosts, lambda host: host.read_state(Release()))
+
+
+def _read_answering[T](hosts: Mapping[str, ProjectHost], read: Callable[[ProjectHost], T]) -> dict[str, T]:
+    """Read all hosts. A host that does not answer is reported, and left out."""
+
+    def attempt(name: str) -> T | None:
         try:
-            return [row for row in hosts[name].list_containers() if not services or row.service in services]
+            return read(hosts[name])
         except EnvironmentFailure as exc:
             click.echo(exc, err=True)
             return None
 
-    containers = {name: rows for name, rows in in_parallel(hosts, read).items() if rows is not None}
-    if not containers:
+    results = {name: result for name, result in in_parallel(hosts, attempt).items() if result is not None}
+    if not results:
         raise EnvironmentFailure("no host of the project answers")
-    return containers
+    return results
+
+
+def list_history(states: Mapping[str, HostState]) -> Iterator[list[str]]:
+    """Yield the table of `history`, with its header. `rollback --to` needs a release that is kept."""
+    yield ["RELEASE", "TIME", "AUTHOR", "COMMIT", "COMMAND", "CHANGED", "OUTCOME", "KEPT"]
+    for entry in merge_histories(states).values():
+        cells = (
+            str(entry.number),
+            time.strftime("%F %T", time.localtime(entry.time)) if entry.time else "",
+            entry.author,
+            entry.commit,
+            entry.command if entry.origin is None else f"{entry.command} to {entry.origin}",
+            ",".join(entry.changed),
+            "rejected" if entry.is_good and entry.is_rejected else entry.outcome,
+            "yes" if is_kept(entry, states) else "no",
+        )
+        yield [blank_control_characters(cell) or "-" for cell in cells]
 
 
 def list_rows(containers: Containers) -> Iterator[list[str]]:

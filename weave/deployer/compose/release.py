@@ -1,9 +1,12 @@
 """A release: what one host runs of one version of a project. No I/O.
 
-A host stores each release in an immutable directory. All hosts of one deployment use the same number, and a release
-has all that a rollback needs.
+A host stores each release in a directory. All hosts of one deployment use the same number, and a release has all that
+a rollback needs. A service's *revision* is the hash of all on which its containers depend. The hosts store revisions,
+so a change of that hash would recreate every container.
 """
 
+import hashlib
+import json
 import posixpath
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
@@ -16,6 +19,9 @@ from weave.model.containers.deployments import scale_of
 
 PIN_KEY = "x-weave-pin"
 """The key of a pinned service that says where its image is from."""
+_SKIPPED_PRE_START = "x-weave-pre-start"
+_IGNORED_KEYS = ("depends_on", "profiles", "pull_policy", "scale")
+_FILE_SECTIONS = ("configs", "secrets")
 _SYSTEM_DIRECTORIES = ("/dev/", "/proc/", "/sys/", "/run/", "/var/run/", "/etc/localtime/", "/etc/timezone/")
 _CHANGE_NAMES = {"configs": "config", "secrets": "secret", "volumes": "mount", "networks": "network"}
 
@@ -70,13 +76,15 @@ class Release:
         """Return the services that `up` starts, in order."""
         return dict.fromkeys(name for name, service in self.services.items() if not service.get("profiles"))
 
-    @cached_property
-    def namespace_owners(self) -> dict[str, str]:
-        """Return the owner of the network namespace of each active service that uses another service's."""
-        modes = {name: self.services[name].get("network_mode", "") for name in self.active}
-        return {name: mode.removeprefix("service:") for name, mode in modes.items() if mode.startswith("service:")}
+    def list_owners(self, service: str) -> list[str]:
+        """Return the services whose namespaces or volumes a service shares."""
+        definition = self.services[service]
+        modes = [str(definition.get(key)) for key in ("network_mode", "ipc", "pid")]
+        names = {mode.removeprefix("service:") for mode in modes if mode.startswith("service:")}
+        names.update(source.partition(":")[0] for source in definition.get("volumes_from", ()))
+        return sorted(name for name in names if name in self.services)
 
-    @property
+    @cached_property
     def digests(self) -> set[str]:
         """Return the copies that the release needs."""
         return set(self.list_copies().values())
@@ -121,38 +129,90 @@ class Release:
             mounts[posixpath.normpath(target)] = parsed
         return mounts
 
+    def revision_of(self, service: str) -> str:
+        """Return the name of a service's revision. The number of its containers is no part of that."""
+        if service not in self._revisions:
+            text = json.dumps(self._describe(service), sort_keys=True)
+            self._revisions[service] = hashlib.sha256(text.encode()).hexdigest()[:32]
+        return self._revisions[service]
+
+    @cached_property
+    def _revisions(self) -> dict[str, str]:
+        return {}
+
     def list_changes(self, service: str, old: Release) -> list[str]:
-        """Return the parts of a service that differ from another release, such as `image` or `secret`."""
+        """Return the parts of a service's revision that differ from another release, such as `image` or `secret`."""
         before, after = old._describe(service), self._describe(service)
         keys = [key for key in before.keys() | after.keys() if before.get(key) != after.get(key)]
         return sorted(_CHANGE_NAMES.get(key, key) for key in keys)
 
     def _describe(self, name: str) -> dict[str, object]:
-        """Return all that defines a service's containers, by key of the Compose file."""
-        service = self.services[name]
-        ignored = ("depends_on", "profiles", "pull_policy", PIN_KEY)
-        parts = {key: value for key, value in service.items() if key not in ignored}
+        """Return all that defines a service's containers, by key of the Compose file, by file and by shared service."""
+        service = dict(self.services[name])
+        if _SKIPPED_PRE_START in service:
+            service["pre_start"] = service[_SKIPPED_PRE_START]
+        parts = {key: value for key, value in service.items() if key not in _IGNORED_KEYS and not key.startswith("x-")}
+        parts["deploy"] = _omit_empty({**service.get("deploy", {}), "replicas": None})
         if isinstance(labels := service.get("labels", {}), dict):
-            parts["labels"] = {key: value for key, value in labels.items() if key != DIGEST_LABEL}
+            labels = [f"{key}={value}" for key, value in labels.items()]
+        parts["labels"] = sorted(label for label in labels if not label.startswith(f"{DIGEST_LABEL}="))
+        for section in _FILE_SECTIONS:  # `with_services_of` may rename the key of a config or a secret
+            parts[section] = [{**_with_target(section, row), "source": None} for row in service.get(section, ())]
         for section, key in list_resources(service):
-            parts[section] = [parts[section], self.model[section][key]]
-        return parts
+            renamed = {"name": None} if section in _FILE_SECTIONS else {}
+            parts[section] = [parts.get(section), _omit_empty({**self.model[section][key], **renamed})]
+        parts |= {as_path(source): file["sha256"] for source, file in self.facts[name]["files"].items()}
+        parts |= {f"service {owner}": self.revision_of(owner) for owner in self.list_owners(name)}
+        return {key: value for key, value in parts.items() if value or key not in ("deploy", "labels", *_FILE_SECTIONS)}
+
+    def changes_network_of(self, old: Release) -> bool:
+        """Return whether Compose must replace a network of another release."""
+        before, after = old.model.get("networks", {}), self.model.get("networks", {})
+        return any(_omit_empty(before[key]) != _omit_empty(after[key]) for key in before.keys() & after.keys())
+
+    def without_pre_start(self) -> Release:
+        """Return a release with the same revisions, in which Compose runs no `pre_start`."""
+        services = {
+            name: {_SKIPPED_PRE_START if key == "pre_start" else key: value for key, value in service.items()}
+            for name, service in self.services.items()
+        }
+        return replace(self, model={**self.model, "services": services})
 
     def with_services_of(self, other: Release, names: Collection[str]) -> Release:
-        """Return this release, in which some services are as in another release: replaced, added or absent."""
+        """Return this release, in which some services are as in another release: replaced, added or absent.
+
+        The remaining services keep their versions of shared configs and secrets. A host has only one network or volume
+        of a name, so the other release decides those.
+        """
         model: dict[str, Any] = {"services": {}}
         facts = {}
-        for origin, is_named in ((self, False), (other, True)):
-            for name, service in origin.services.items():
-                if (name in names) == is_named:
-                    model["services"][name], facts[name] = service, origin.facts[name]
-                    for section, key in list_resources(service):
-                        model.setdefault(section, {})[key] = origin.model[section][key]
-        for name, service in model["services"].items():
+        for origin, is_named in ((other, True), (self, False)):
+            for name in (name for name in origin.services if (name in names) == is_named):
+                model["services"][name], facts[name] = origin._copy_service(name, model), origin.facts[name]
+        services = model["services"] = {
+            name: model["services"][name] for name in (*self.services, *facts) if name in facts
+        }
+        for name, service in services.items():
             if "depends_on" in service:
-                edges = {other: edge for other, edge in service["depends_on"].items() if other in facts}
-                model["services"][name] = {**service, "depends_on": edges}
+                startable = [
+                    key for key in service["depends_on"] if key in facts and _may_depend(service, services[key])
+                ]
+                services[name] = {**service, "depends_on": {key: service["depends_on"][key] for key in startable}}
         return Release(model, facts)
+
+    def _copy_service(self, name: str, model: dict[str, Any]) -> Model:
+        """Add a service's resources to a model, and return the service. A conflicting file gets a key of its own."""
+        service = dict(self.services[name])
+        for section, key in list_resources(self.services[name]):
+            definition = self.model[section][key]
+            if model.setdefault(section, {}).setdefault(key, definition) != definition and section in _FILE_SECTIONS:
+                alias = f"{key}-{hashlib.sha256(json.dumps(definition, sort_keys=True).encode()).hexdigest()[:8]}"
+                model[section][alias] = definition
+                service[section] = [
+                    {**_with_target(section, row), "source": alias} if row["source"] == key else row
+                    for row in service.get(section, ())
+                ]
+        return service
 
     def with_volumes(self, service: str, volumes: Mapping[str, str]) -> Release:
         """Return this release, in which a service mounts existing volumes, by target, in place of anonymous ones."""
@@ -175,6 +235,27 @@ def parse_release(model: Model, manifest: Model) -> Release:
         for name, service in model["services"].items()
     }
     return Release(model, manifest.get("facts", facts), tuple(manifest.get("hosts", ())))
+
+
+def list_jobs(dependencies: Mapping[str, Model]) -> set[str]:
+    """Return the services for whose completion another service waits. The argument has each `depends_on`."""
+    edges = (edge for own in dependencies.values() for edge in own.items())
+    return {name for name, edge in edges if edge["condition"] == "service_completed_successfully"}
+
+
+def _may_depend(service: Model, dependency: Model) -> bool:
+    """Compose rejects an active service that depends on an inactive one."""
+    return bool(service.get("profiles")) or not dependency.get("profiles")
+
+
+def _with_target(section: str, reference: Model) -> Model:
+    directory = "/run/secrets" if section == "secrets" else ""
+    return {"target": f"{directory}/{reference['source']}", **reference}
+
+
+def _omit_empty(definition: Model) -> Model:
+    """Omit the extensions and the empty values, which only some of Compose's output formats have."""
+    return {key: value for key, value in definition.items() if value and not key.startswith("x-")}
 
 
 def is_data_mount(kind: str, source: str, *, is_writable: bool) -> bool:

@@ -1,15 +1,18 @@
 """What a host has of a project: its record, releases and containers, and what its paths contain. No I/O."""
 
+import hashlib
 import posixpath
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
 from typing import Any, NamedTuple
 
 from weave.api.report import Report
+from weave.deployer.compose.files.host_file import COPIES
+from weave.deployer.compose.history import Entry, History, Outcome, merge, parse_history
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release, as_path, is_data_mount, is_path
 from weave.model.containers.deployments import release_of
@@ -17,6 +20,7 @@ from weave.model.containers.labels import COMPOSE_SERVICE
 
 MISSING, EMPTY, FILLED = "missing", "empty", "filled"
 """What a path or a volume contains. A file is described by its SHA-256."""
+_EMPTY_FILE = hashlib.sha256().hexdigest()
 PLATFORM = "docker version -f '{{.Server.Os}}/{{.Server.Arch}}'"
 """Prints a host's platform, such as `linux/arm64`."""
 
@@ -63,6 +67,14 @@ class Attributes(NamedTuple):
     mode: int
 
 
+class Origin(NamedTuple):
+    """What a container runs."""
+
+    revision: str
+    release: int | None
+    """The last current release that has had the revision, or else the release that has created the container."""
+
+
 @dataclass(frozen=True, slots=True)
 class Record:
     """What a host stores about the project. Unlike containers and releases, the record outlasts `down`."""
@@ -71,12 +83,12 @@ class Record:
     """The ssh destination under which the registry lists this host; empty if the host has no record."""
     registry: Registry = field(default_factory=dict)
     current: int | None = None
-    """The release of the last deployment that has finished."""
-    previous: int | None = None
-    pending: int | None = None
-    """The release of a later deployment that has not finished."""
-    verified: Sequence[str] = ()
-    """The IDs of the containers that were seen to work with the current release."""
+    """The release of the last deployment that has started all its services. Its final check may have failed."""
+    history: History = field(default_factory=dict)
+    containers: Mapping[str, Origin] = field(default_factory=dict)
+    """By ID."""
+    checksums: Mapping[str, str] = field(default_factory=dict)
+    """The `checksum_copy` that each copy had on the operator's machine."""
     copied: Sequence[str] = ()
     """The host's paths in whose place the services mount a copy."""
     files: Mapping[str, str] = field(default_factory=dict)
@@ -115,6 +127,11 @@ class Container:
     """The release that has created the container."""
     bind_sources: tuple[str, ...] = ()
     declared_volumes: frozenset[str] = frozenset()
+
+    @property
+    def copies(self) -> set[str]:
+        """Return the digests of the copies that the container mounts."""
+        return {source.rpartition(f"/{COPIES}/")[2] for source in self.bind_sources if f"/{COPIES}/" in source}
 
     @property
     def is_live(self) -> bool:
@@ -167,11 +184,17 @@ class HostState:
     releases: Mapping[int, Release] = field(default_factory=dict)
     digests: frozenset[str] = frozenset()
     """The copies that the host has."""
+    checksums: Mapping[str, str] = field(default_factory=dict)
+    """The `checksum_copy` of each of those copies."""
     attributes: Mapping[str, Attributes] = field(default_factory=dict)
     """The attributes of each entry of the current copies, by `SERVICE:SLOT` and the entry's name."""
     networks: Mapping[str, Model] = field(default_factory=dict)
     """The output of `docker network inspect`, by name."""
     volumes: frozenset[str] = frozenset()
+    volume_definitions: Mapping[str, Model] = field(default_factory=dict)
+    """The output of `docker volume inspect` for the volumes of the project, by name."""
+    is_exposed: bool = False
+    """Other users can reach the project's directory, and weave owns its parent."""
     platform: str = ""
     images: Mapping[str, Image] = field(default_factory=dict)
     """The images of the desired release, the containers and the ledger, by ID and by each reference."""
@@ -190,8 +213,41 @@ class HostState:
 
     @property
     def current(self) -> Release:
-        """Return the release of the last deployment that has finished."""
+        """Return the release of the last deployment that has started all its services."""
         return self.get_release(self.record.current)
+
+    @cached_property
+    def good_numbers(self) -> list[int]:
+        """Return the stored releases that have passed their final check on this host, the oldest first."""
+        entries = (entry for entry in self.record.history.values() if entry.is_good)
+        return [
+            entry.number for entry in entries if entry.number in self.releases and self.record.host in entry.placement
+        ]
+
+    @cached_property
+    def pending(self) -> int | None:
+        """Return the newest stored release, if a deployment has neither finished nor replaced it."""
+        finished = [
+            row.number for row in self.record.history.values() if row.is_good and self.record.host in row.placement
+        ]
+        newest = max(self.releases, default=None)
+        return newest if newest is not None and newest > max([self.record.current or 0, *finished]) else None
+
+    def revision_of(self, container: Container) -> str:
+        """Return a container's revision; empty if it is unknown, as for a container that was started by hand."""
+        if origin := self.record.containers.get(container.id):
+            return origin.revision
+        release = self.get_release(container.release)
+        return release.revision_of(container.service) if container.service in release.services else ""
+
+    def is_up_to_date(self, container: Container, release: Release) -> bool:
+        """Return whether a container has the revision that a release has for its service."""
+        name = container.service
+        return name in release.services and self.revision_of(container) == release.revision_of(name)
+
+    def is_verified(self, container: Container) -> bool:
+        """Return whether a container has the revision of the newest good release."""
+        return any(self.is_up_to_date(container, self.releases[number]) for number in self.good_numbers[-1:])
 
     def get_release(self, number: int | None) -> Release:
         """Return a stored release, or else an empty one."""
@@ -212,7 +268,7 @@ class HostState:
     def deployed_files(self) -> Mapping[str, str]:
         """Return `Record.files`, with the files that an unfinished deployment has sent."""
         files = dict(self.record.files)
-        for facts in self.get_release(self.record.pending).facts.values():
+        for facts in self.get_release(self.pending).facts.values():
             for source, file in facts["files"].items():
                 if self.content_of(as_path(source)) == file["sha256"]:
                     files[as_path(source)] = file["sha256"]
@@ -237,6 +293,17 @@ class HostState:
     def content_of(self, source: str) -> str:
         """Return `MISSING`, `EMPTY`, `FILLED` or a file's SHA-256, for a source of the desired release or a volume."""
         return self.contents.get(self.normalize(source), FILLED if source in self.volumes else MISSING)
+
+
+def merge_histories(states: Mapping[str, HostState]) -> History:
+    """Return the history of the project, as far as these hosts know it."""
+    renamed = {state.record.host: host for host, state in states.items()}
+    return merge((state.record.history for state in states.values()), renamed)
+
+
+def checksum_copy(files: Iterable[str]) -> str:
+    """Combine the SHA-256 of a copy's files. Empty files do not count, because Docker creates them as mount points."""
+    return hashlib.sha256(" ".join(sorted(file for file in files if file != _EMPTY_FILE)).encode()).hexdigest()
 
 
 def parse_container(row: Model, now: float) -> Container:
@@ -289,9 +356,15 @@ def parse_registry(document: Model) -> Registry:
 def parse_record(document: Model, host: str, state: HostState) -> Record:
     """Parse `data.json`. The Compose file of weave 3.1.0 becomes release 0, and its record becomes a registry."""
     if "record" in document:
-        fields = document["record"]
+        fields: dict[str, Any] = dict(document["record"])
+        previous, pending, verified = (fields.pop(key, None) for key in ("previous", "pending", "verified"))
         attributes = {name: Attributes(*row) for name, row in fields["attributes"].items()}
-        return Record(**fields | {"registry": parse_registry(fields["registry"]), "attributes": attributes})
+        record = replace(Record(**fields), registry=parse_registry(fields["registry"]), attributes=attributes)
+        if "history" not in document:
+            return _add_history(record, state, previous, pending, verified or ())
+        containers = {container_id: Origin(*row) for container_id, row in document["containers"].items()}
+        history = parse_history(document["history"])
+        return replace(record, history=history, containers=containers, checksums=document["checksums"])
     if not document:
         return Record()
     places = tuple(
@@ -301,9 +374,43 @@ def parse_record(document: Model, host: str, state: HostState) -> Record:
     )
     others = {name: HostPlaces(0, (Place("", "", "", Status.STARTED),)) for name in document["hosts"]}
     current = 0 if 0 in state.releases else None
-    return Record(host, others | {host: HostPlaces(1, places)}, current, copied=document["copied"])
+    return _add_history(Record(host, others | {host: HostPlaces(1, places)}, current, copied=document["copied"]), state)
+
+
+def _add_history(
+    record: Record,
+    state: HostState,
+    previous: int | None = None,
+    pending: int | None = None,
+    verified: Sequence[str] = (),
+) -> Record:
+    """Migrate a record of weave 4.0.0, whose finished releases count as good.
+
+    That version may list an outdated container as verified, so the container's own release and copies take precedence.
+    """
+    outcomes = {previous: Outcome.GOOD, record.current: Outcome.GOOD, pending: Outcome.FAILED}
+    history = {
+        number: Entry(
+            number, outcome=outcomes[number], placement={record.host: list(state.get_release(number).services)}
+        )
+        for number in sorted(number for number in outcomes if number is not None)
+    }
+    current, containers = state.get_release(record.current), {}
+    for row in state.containers:
+        if row.id in verified and row.service in current.services and row.copies <= current.digests:
+            containers[row.id] = Origin(state.revision_of(row) or current.revision_of(row.service), record.current)
+    return replace(record, history=history, containers=containers)
+
+
+def list_container_releases(document: Model) -> dict[str, int | None]:
+    """Return the `Origin.release` of each container in `data.json`, by ID."""
+    record = document.get("record", {})
+    releases = {container_id: Origin(*row).release for container_id, row in document.get("containers", {}).items()}
+    return dict.fromkeys(record.get("verified", ()), record.get("current")) | releases
 
 
 def format_record(record: Record) -> dict[str, Any]:
-    """Return `data.json`."""
-    return {"record": asdict(record)}
+    """Return `data.json`. `record` has only keys that weave 4.0.0 accepts, so its data guard survives a rollback."""
+    fields = asdict(record)
+    further = {key: fields.pop(key) for key in ("history", "containers", "checksums")}
+    return {"record": fields, **further, "history": list(further["history"].values())}

@@ -136,9 +136,7 @@ class Guard:
     def _were_approved_together(self, service: str, *hosts: str) -> bool:
         """Return whether one unfinished deployment was about to start replicas of a service on these hosts."""
         states = [self.states[host] for host in hosts if host in self.states]
-        pending = [
-            state.record.pending for state in states if service in state.get_release(state.record.pending).active
-        ]
+        pending = [state.pending for state in states if service in state.get_release(state.pending).active]
         return len(pending) == len(hosts) and len(set(pending)) == 1
 
     def _list_split_volumes(self, host: str, service: str) -> Iterator[str]:

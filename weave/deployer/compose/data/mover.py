@@ -9,11 +9,11 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import replace
 from threading import Event
 
 import click
 
-from weave.api.text.formatting import format_size
 from weave.deployer.compose.data.moves import Move, Storage, Survey, list_refusals
 from weave.deployer.compose.data.storage import Disk
 from weave.deployer.compose.host import ProjectHost
@@ -45,11 +45,10 @@ class Mover:
         self.old_services = sorted({container.service for container in self._containers})
         """The services that have containers on the origin."""
 
-    def describe(self) -> str:
-        """Return a line of the printed plan; raise `EnvironmentFailure` if the move is not safe."""
+    def measure(self) -> Move:
+        """Return the move with its sizes; raise `EnvironmentFailure` if it is not safe."""
         old, _ = self._survey()
-        sizes = (f"{source} ({format_size(old.sources[source].size_bytes)})" for source in self._move.outermost)
-        return f"move {', '.join(sizes)} from {self._move.origin or 'your directory'}"
+        return replace(self._move, sizes={source: old.sources[source].size_bytes for source in self._move.outermost})
 
     def copy(self, release: Release, definitions: Mapping[str, Model]) -> None:
         """Stop the services, and give the destination a verified copy. After a failure, start the services again."""

@@ -8,7 +8,7 @@ copy from an interrupted move is retired from the start.
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from weave.api.text.formatting import format_size
 from weave.deployer.compose.data.places import (
@@ -44,6 +44,13 @@ class Move:
     """The absolute path or the volume that the origin has for each source of a `Place`."""
     retired: Collection[str] = ()
     """The sources whose files on `host` are a retired copy."""
+    sizes: Mapping[str, int] = field(default_factory=dict)
+    """The bytes of each outermost source, once they are measured."""
+
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        sizes = (f"{source} ({format_size(size)})" for source, size in self.sizes.items())
+        return f"move {', '.join(sizes)} from {self.origin or 'your directory'}"
 
     @property
     def outermost(self) -> list[str]:

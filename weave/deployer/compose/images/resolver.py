@@ -43,6 +43,10 @@ class Pull:
     platform: str
     """Empty for the host's platform."""
 
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"pull {self.reference}"
+
 
 @dataclass(frozen=True, slots=True)
 class Build:
@@ -50,6 +54,10 @@ class Build:
 
     host: str
     name: str
+
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"build {self.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +67,10 @@ class Tag:
     host: str
     image: Image
     pin: Pin
+
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"pin {self.pin.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +82,10 @@ class Send:
     pin: Pin
     platform: str
 
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"send {self.pin.name}"
+
 
 @dataclass(frozen=True, slots=True)
 class Adopt:
@@ -78,6 +94,10 @@ class Adopt:
     host: str
     number: int
     release: Release
+
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"add the pins to release {self.number}"
 
 
 type Fetch = Pull | Build
@@ -99,13 +119,15 @@ class ImageRequest:
 
 @dataclass(frozen=True, slots=True)
 class ImagePlan:
-    """Releases with pins, and the steps after which the hosts have those pins. It is final without `fetches`."""
+    """Releases with pins, and the steps after which the hosts have those pins. It is final without a `Fetch`."""
 
     releases: Mapping[str, Release]
     states: Mapping[str, HostState]
     """The hosts as they are after the steps."""
-    fetches: Sequence[Fetch]
-    steps: Sequence[Tag | Send | Adopt]
+    steps: Sequence[ImageStep]
+    """The fetches come first."""
+    tags: Mapping[str, Mapping[str, str]]
+    """The next `Record.tags` of each host."""
     notes: Mapping[str, Sequence[str]]
     """Further lines for each host's printed plan."""
 
@@ -164,21 +186,17 @@ class _Resolver:
                 self._provide(use, pin)
                 pins[use.host][use.service] = pin
         states = {
-            host: replace(
-                state,
-                images=self._images[host],
-                releases=self._releases[host],
-                record=replace(state.record, tags=self._list_seen_tags(host, uses)),
-            )
+            host: replace(state, images=self._images[host], releases=self._releases[host])
             for host, state in self._states.items()
         }
         order = {name: position for position, name in enumerate(self._request.built_on_hosts)}
-        fetches = dict.fromkeys(self._fetches)
+        fetches = list(dict.fromkeys(self._fetches))
+        fetches.sort(key=lambda fetch: order[fetch.name] if isinstance(fetch, Build) else -1)
         return ImagePlan(
             releases={host: with_pins(release, pins[host]) for host, release in releases.items()},
             states=states,
-            fetches=sorted(fetches, key=lambda fetch: order[fetch.name] if isinstance(fetch, Build) else -1),
-            steps=self._steps,
+            steps=[*fetches, *self._steps],
+            tags={host: self._list_seen_tags(host, uses) for host in self._states},
             notes={host: sorted(notes) for host, notes in self._notes.items()},
         )
 
@@ -264,7 +282,7 @@ class _Resolver:
         """Return the release, the host and the pin of each pulled image, by name and platform."""
         rows: defaultdict[tuple[str, str], dict[tuple[int, str, Pin], None]] = defaultdict(dict)
         for host, state in self._states.items():
-            for number in (state.record.current, state.record.pending):
+            for number in (state.record.current, state.pending):
                 for use in self._list_uses(host, state.get_release(number)):
                     if number is not None and use.pin and not use.pin.is_built:
                         rows[use.name, use.platform][number, host, use.pin] = None

@@ -5,7 +5,7 @@ before. weave removes no other reference, and no other image.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from weave.api.text.formatting import format_size
@@ -13,51 +13,34 @@ from weave.deployer.compose.files.copies import pack_release
 from weave.deployer.compose.host import ProjectHost
 from weave.deployer.compose.images.archive import Archive, count_common_layers
 from weave.deployer.compose.images.builder import Builder
-from weave.deployer.compose.images.resolver import Adopt, Build, ImagePlan, ImageStep, Pull, Send, Tag
+from weave.deployer.compose.images.resolver import Adopt, Build, ImageStep, Pull, Send, Tag
 from weave.deployer.compose.scripts import load_script
 from weave.deployer.compose.state import LedgerEntry
 from weave.deployer.ssh import Result
 from weave.errors import EnvironmentFailure
-from weave.system.progress import show_progress
 
 _TAG = load_script("images/ledger") + 'pin "$1" "$2" pinned'
 _BEFORE_BUILD = load_script("images/ledger") + 'list_known "$1"'
 _DURING_BUILD = load_script("images/ledger") + 'cat; record "$1"'
 
 
-def describe(plan: ImagePlan, host: str) -> Iterator[str]:
-    """Yield a host's lines of the printed plan."""
-    steps: list[ImageStep] = [*plan.fetches, *plan.steps]
-    for step in (step for step in steps if step.host == host):
-        match step:
-            case Pull():
-                yield f"pull {step.reference}"
-            case Build():
-                yield f"build {step.name}"
-            case Send():
-                yield f"send {step.pin.name}"
-            case Tag():
-                yield f"pin {step.pin.name}"
-
-
-def run_steps(host: ProjectHost, steps: Iterable[ImageStep], builder: Builder | None) -> None:
-    """Run a host's share of some steps in order. `builder` has built the images that the steps send."""
-    for step in (step for step in steps if step.host == host.ssh.name):
-        match step:
-            case Pull():
-                _pull(host, step)
-            case Build():
-                assert builder is not None
-                _build(host, step, builder)
-            case Tag():
-                host.run_step(f"pin {step.pin.name}", _TAG, step.image.id, step.pin.tag)
-            case Send():
-                assert builder is not None
-                _send(host, step, builder.save(step.pin.name, step.image))
-            case Adopt():
-                host.upload(step.number, pack_release(step.release, {}))
-            case _:
-                assert_never(step)
+def run_step(host: ProjectHost, step: ImageStep, builder: Builder | None) -> None:
+    """Run a step. `builder` has built the image that the step sends."""
+    match step:
+        case Pull():
+            _pull(host, step)
+        case Build():
+            assert builder is not None
+            _build(host, step, builder)
+        case Tag():
+            host.run_step(step.describe(), _TAG, step.image.id, step.pin.tag)
+        case Send():
+            assert builder is not None
+            _send(host, step, builder.save(step.pin.name, step.image))
+        case Adopt():
+            host.upload(step.number, pack_release(step.release, {}))
+        case _:
+            assert_never(step)
 
 
 def prune(host: ProjectHost, entries: Sequence[LedgerEntry]) -> None:
@@ -68,10 +51,9 @@ def prune(host: ProjectHost, entries: Sequence[LedgerEntry]) -> None:
 
 
 def _pull(host: ProjectHost, step: Pull) -> None:
-    description = f"pull {step.reference}"
+    description = step.describe()
     try:
-        with show_progress(f"{step.host}: {description}"):
-            host.run_step(description, load_script("images/pull"), step.reference, step.platform)
+        host.run_step(description, load_script("images/pull"), step.reference, step.platform)
     except EnvironmentFailure as exc:
         if "@" not in step.reference:
             raise
@@ -83,9 +65,10 @@ def _build(host: ProjectHost, step: Build, builder: Builder) -> None:
         builder.build_on_host(host.ssh, step.name)
         yield b""
 
-    description = f"build {step.name}"
+    description = step.describe()
     host.run_step(description, _BEFORE_BUILD, step.name)
-    list(host.pipe(description, _DURING_BUILD, step.name, stdin=build()))  # the open step keeps the lock
+    with host.ssh.show_progress(description):
+        list(host.pipe(description, _DURING_BUILD, step.name, stdin=build()))  # the open step keeps the lock
 
 
 def _send(host: ProjectHost, step: Send, archive: Archive) -> None:
@@ -101,17 +84,10 @@ def _send(host: ProjectHost, step: Send, archive: Archive) -> None:
 
 def _load(host: ProjectHost, step: Send, archive: Archive, omitted_layers: int) -> str:
     """Return why Docker rejects the archive; empty if the host has the pin."""
-    size_bytes = 0
-
-    def count_bytes() -> Iterator[bytes]:
-        nonlocal size_bytes
-        for chunk in archive.stream(omitted_layers):
-            size_bytes += len(chunk)
-            yield chunk
-
     name, layers = step.pin.name, len(step.image.layers)
     arguments = (step.pin.tag, step.platform, json.dumps(step.image.layers))
-    with show_progress(f"{step.host}: send {name}"):
-        rejection = b"".join(host.pipe(f"load {name}", load_script("images/load"), *arguments, stdin=count_bytes()))
-    host.ssh.say(f"sent {layers - omitted_layers} of {layers} layers of {name} ({format_size(size_bytes)})")
+    with host.ssh.show_progress(f"send {name}") as activity:
+        chunks = activity.count(archive.stream(omitted_layers))
+        rejection = b"".join(host.pipe(f"load {name}", load_script("images/load"), *arguments, stdin=chunks))
+    host.ssh.say(f"sent {layers - omitted_layers} of {layers} layers of {name} ({format_size(activity.size_bytes)})")
     return rejection.decode(errors="replace")

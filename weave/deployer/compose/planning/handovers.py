@@ -21,6 +21,10 @@ class Handover:
     service: str
     origin: str
 
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"give {self.service} the IPs that it had on {self.origin}"
+
 
 def list_handovers(
     service: str, releases: Mapping[str, Release], states: Mapping[str, HostState]

@@ -1,10 +1,12 @@
-"""Compare the desired releases with the state of the hosts, and return steps and risks. No I/O.
+"""Compare the desired releases with the state of the hosts, and return one list of steps, and risks. No I/O.
 
-`up`, `down` and `rollback` differ only in their `Intent`. A plan has three phases:
+`up`, `down` and `rollback` differ only in their `Intent`. The steps have this order:
 
-1. Preparation uploads the release, whose images `images` has pinned. It affects no container.
-2. The rollout starts services in waves, each on one host. A wave must work before the next one begins.
-3. The executor's commit makes the release the current one.
+1. Record the target, bring the images, and upload the release. No container is affected.
+2. Start the services in waves, each on one host. A wave must work before the next one begins.
+3. Run the final check, record the release as good, and delete what the hosts no longer keep.
+
+A container is up to date only if it has the wanted revision, so a plan never depends on how an earlier one has ended.
 """
 
 from collections import defaultdict
@@ -17,17 +19,36 @@ from weave.deployer.compose.data.data_guard import Guard, Risk
 from weave.deployer.compose.data.moves import Move
 from weave.deployer.compose.data.places import Places
 from weave.deployer.compose.files.host_file import LocalPath
-from weave.deployer.compose.planning import preconditions
-from weave.deployer.compose.planning.handovers import Handover, list_handovers
+from weave.deployer.compose.history import Entry, History, Outcome, select_kept
+from weave.deployer.compose.images import pruning
+from weave.deployer.compose.images.resolver import Build, ImageStep, Pull
+from weave.deployer.compose.planning import preconditions, revisions
+from weave.deployer.compose.planning.handovers import list_handovers
 from weave.deployer.compose.planning.health import Goal
+from weave.deployer.compose.planning.steps import (
+    Await,
+    Change,
+    Check,
+    CreateNetwork,
+    Protect,
+    Prune,
+    Remove,
+    Restore,
+    SetProxy,
+    Stage,
+    Start,
+    Step,
+    Upload,
+    WriteRecords,
+)
 from weave.deployer.compose.planning.updates import Method, Update, add_start_intervals, plan_addition, plan_update
 from weave.deployer.compose.project import Model, add_dependencies
-from weave.deployer.compose.release import Release, as_path
-from weave.deployer.compose.state import HostState, Place, Record, Registry
-from weave.errors import LocalError
+from weave.deployer.compose.release import Release, as_path, list_jobs
+from weave.deployer.compose.state import Container, HostState, Place, Registry, merge_histories
 
 _GOALS = {"service_healthy": Goal.HEALTHY, "service_completed_successfully": Goal.COMPLETED}
-_REPLACING_ACTIONS = ("recreate", "update")
+_KEEP = Change("keep")
+"""The containers are up to date, but weave has not yet seen them work."""
 
 type Unit = tuple[str, str]
 """A host, and one of its services."""
@@ -54,6 +75,13 @@ class Intent:
     proxy: str = ""
     """The workload that is a proxy of sites while a host has it."""
     known_proxies: Collection[str] = ()
+    entry: Entry = field(default_factory=Entry)
+    """The command, with its time, author and commit."""
+    rejected: Collection[int] = ()
+    image_steps: Sequence[ImageStep] = ()
+    """The steps after which the hosts have the pins of the releases."""
+    tags: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    """The next `Record.tags` of each host."""
 
     @property
     def dependencies(self) -> dict[str, Mapping[str, Model]]:
@@ -69,196 +97,56 @@ class Intent:
 
 
 @dataclass(frozen=True, slots=True)
-class Upload:
-    """Store the release on a host."""
-
-    host: str
-
-
-@dataclass(frozen=True, slots=True)
-class CreateNetwork:
-    """Create an external network."""
-
-    host: str
-    arguments: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class SetProxy:
-    """Give a workload the routes of all sites, or withdraw them. This applies to the whole network."""
-
-    host: str
-    workload: str
-    is_proxy: bool
-
-    @property
-    def action(self) -> str:
-        """Return the verb of the printed plan."""
-        return "declare" if self.is_proxy else "withdraw"
-
-
-@dataclass(frozen=True, slots=True)
-class Remove:
-    """Stop and remove the containers of some services. Their data stays."""
-
-    host: str
-    services: tuple[str, ...]
-    must_continue: bool = False
-    """The services are down, or their IPs are unused, until the next step on another host."""
-    drained: tuple[str, ...] = ()
-    """The IDs of the containers to drain first, because their services run on other hosts."""
-
-
-@dataclass(frozen=True, slots=True)
-class Await:
-    """Wait until the containers of some services have reached their goals."""
-
-    host: str
-    goals: Mapping[str, Goal]
-
-
-@dataclass(frozen=True, slots=True)
-class Start:
-    """Create or replace the containers of some services, and wait for their goals."""
-
-    host: str
-    goals: Mapping[str, Goal]
-    removed: tuple[str, ...] = ()
-    """Services that go first, because their successors may need their ports or volumes."""
-    files: tuple[tuple[str, str], ...] = ()
-    """The source and the digest of each writable file to send."""
-    recreated: tuple[str, ...] = ()
-    """Services that need a new container, although Compose sees no change."""
-    kept: tuple[str, ...] = ()
-    """Services whose adopted containers stay, although Compose sees their pin as a change."""
-    restorable: tuple[str, ...] = ()
-    """Services without data, which return to the current release after a failure."""
-    followers: tuple[str, ...] = ()
-    """Services that must then be recreated, because they share a namespace with a restored service."""
-    update: Update | None = None
-    """How the router replaces the containers of the step's only service."""
-
-
-type Step = Upload | CreateNetwork | SetProxy | Remove | Move | Await | Start | Handover
-
-
-@dataclass(frozen=True, slots=True)
-class Change:
-    """What happens to a service on a host, and why."""
-
-    action: str
-    reason: str = ""
-    is_forced: bool = False
-    """The service needs a new container, although Compose sees no change."""
-    update: Update | None = None
-
-    def describe(self, service: str) -> str:
-        """Return the lines of the printed plan."""
-        line = f"{self.action} {service} ({self.reason})" if self.reason else f"{self.action} {service}"
-        return line if self.update is None else f"{line}\n{self.update.describe(service)}"
-
-
-_KEEP = Change("keep")
-"""The containers are up to date, but weave has not yet seen them work."""
-
-
-@dataclass(frozen=True, slots=True)
 class Plan:
-    """The steps from the hosts' state to a release. Without `changes` and `preparation`, all is up to date."""
+    """The steps from the hosts' state to a release."""
 
-    number: int | None
-    """The release's number; None if no host keeps a service."""
+    history: History
+    """Ends with the entry of that release."""
     releases: Mapping[str, Release]
+    states: Mapping[str, HostState]
+    """The hosts as they are with their images, before any other step."""
+    involved: Sequence[str]
+    """The hosts that get a record. A host that has never had a service stays untouched."""
     placement: Mapping[str, Collection[str]]
+    tags: Mapping[str, Mapping[str, str]]
     changes: Mapping[Unit, Change]
-    preparation: Sequence[Step]
-    rollout: Sequence[Step]
+    steps: Sequence[Step]
+    restores: Sequence[Restore]
     risks: Sequence[Risk]
     places: Places
     """Where the data is before the rollout."""
     new_places: Places
 
     @property
+    def number(self) -> int:
+        """Return the release's number."""
+        return max(self.history)
+
+    @property
+    def entry(self) -> Entry:
+        """Return the release's entry, as it is before the final check."""
+        return self.history[self.number]
+
+    @property
+    def has_work(self) -> bool:
+        """Return False if all is up to date."""
+        return not all(isinstance(step, Check) for step in self.steps)
+
+    @property
     def moves(self) -> list[Move]:
         """Return the steps that move data."""
-        return [step for step in self.rollout if isinstance(step, Move)]
+        return [step for step in self.steps if isinstance(step, Move)]
+
+    @property
+    def certain_steps(self) -> Sequence[Step]:
+        """Return the steps up to the last pull or build, whose image may change the rest of the plan."""
+        fetches = [position for position, step in enumerate(self.steps) if isinstance(step, Pull | Build)]
+        return self.steps[: fetches[-1] + 1] if fetches else self.steps
 
 
 def make_plan(intent: Intent, states: Mapping[str, HostState], registry: Registry) -> Plan:
     """Return the plan; raise `LocalError` if it cannot work. `registry` is the merge of all copies."""
     return _Planner(intent, states, registry).plan()
-
-
-def select_rollback(states: Mapping[str, HostState], listed: Collection[str]) -> dict[str, Release]:
-    """Return the releases from before the last deployment, whether or not that one has finished."""
-    latest = max(_list_numbers(states), default=0)
-    numbers = {
-        host: max(
-            (number for number in state.releases if number < latest and number != state.record.pending), default=-1
-        )
-        for host, state in states.items()
-    }
-    releases = {host: states[host].releases.get(number, Release()) for host, number in numbers.items()}
-    newest = releases[max(numbers, key=numbers.__getitem__)]
-    if max(numbers.values()) < 0:
-        raise LocalError("the hosts have no previous release")
-    unlisted = set(newest.hosts).difference(listed, (state.record.host for state in states.values()))
-    if unlisted:
-        raise LocalError(
-            f"the previous release also runs on {min(unlisted)}; add `{min(unlisted)}: []` to x-weave.hosts"
-        )
-    for host in newest.hosts:
-        if numbers.get(host, 0) < 0:
-            raise LocalError(f"{host} lacks the previous release; restore your files, and run `weave compose up`")
-    return releases
-
-
-def _list_numbers(states: Mapping[str, HostState]) -> list[int]:
-    records = [state.record for state in states.values()]
-    return [number for record in records for number in (record.current, record.pending) if number is not None]
-
-
-def begin_record(plan: Plan, host: str, state: HostState, registry: Registry) -> Record:
-    """Return a host's record during the rollout, and after its failure."""
-    record = state.record
-    pending = record.pending if plan.number in (None, record.current) else plan.number
-    moved = {source for move in plan.moves if host in (move.host, move.origin) for source in move.outermost}
-    return replace(
-        record,
-        host=host,
-        registry=registry,
-        pending=pending,
-        files=state.deployed_files,
-        moved=sorted(moved.union(record.moved)),
-    )
-
-
-def commit_record(plan: Plan, state: HostState, record: Record) -> Record:
-    """Return a host's record after the rollout. `state` has the new containers; `record` is from `begin_record`."""
-    if plan.number is None:
-        return replace(
-            record, current=None, previous=None, pending=None, verified=(), attributes=state.attributes, arrivals={}
-        )
-    release = plan.releases[record.host]
-    facts = [release.facts[name] for name in release.active]
-    copied = {state.resolve(as_path(source)) for service in facts for source in service["copied"].values()}
-    files = {as_path(source): file["sha256"] for service in facts for source, file in service["files"].items()}
-    return replace(
-        record,
-        current=plan.number,
-        previous=record.previous if plan.number == record.current else record.current,
-        pending=None,
-        verified=sorted(
-            container.id
-            for container in state.containers
-            if container.service in release.active
-            and (container.id in record.verified or (record.host, container.service) in plan.changes)
-        ),
-        copied=sorted(copied),
-        files={**record.files, **files},
-        attributes={},
-        arrivals={name: record.arrivals.get(name, plan.number) for name in release.active},
-    )
 
 
 class _Planner:
@@ -267,23 +155,24 @@ class _Planner:
         self._located = places.locate(registry, states)
         preconditions.require_unused(intent.unreachable, states, self._located)
         self._dependencies = intent.dependencies
-        self._jobs = {
-            name
-            for edges in self._dependencies.values()
-            for name, edge in edges.items()
-            if _GOALS.get(edge["condition"]) is Goal.COMPLETED
-        }
+        self._jobs = list_jobs(self._dependencies)
         self._scope = intent.scope
         releases = {
-            host: states[host].current.with_services_of(desired, self._scope) if self._scope else desired
+            host: revisions.describe_running(states[host]).with_services_of(desired, self._scope)
+            if self._scope
+            else desired
             for host, desired in intent.releases.items()
         }
         self._placement = {**intent.skipped, **{host: release.services for host, release in releases.items()}}
         finder = moves.Finder(releases, states, self._located, self._placement)
         self._moves = finder.list_moves(intent.moved, intent.local_paths)
-        self._states = moves.predict_states(states, self._moves)
         self._places = moves.transfer_places(self._located, self._moves)
-        self._releases = self._complete_releases(releases)
+        self._releases = self._complete_releases(releases, moves.predict_states(states, self._moves))
+        self._adopted = {host: revisions.adopt_containers(states[host], self._releases[host]) for host in states}
+        self._states = moves.predict_states(self._adopted, self._moves)
+        self._involved = [
+            host for host, state in states.items() if releases[host].services or state.containers or state.record.host
+        ]
         self._units = [
             (host, name) for host, release in self._releases.items() for name in release.active if self._concerns(name)
         ]
@@ -304,27 +193,129 @@ class _Planner:
                 known = {place[:3] for place in self._guard.list_places(host, name)}
                 new_places[host] |= {new for new in places.list_desired(release, name, state) if new[:3] not in known}
             risks += data_guard.list_file_risks(host, release, name, state, self._intent.local_paths)
-        number = self._choose_number()
         removals = {(host, name): Change("remove") for host, names in self._departed.items() for name in names}
+        history = self._extend_history({name for _, name in (*started, *removals)})
         return Plan(
-            number=number,
+            history=history,
             releases=self._releases,
+            states=self._adopted,
+            involved=self._involved,
             placement=self._placement,
+            tags=self._intent.tags,
             changes=self._changes | removals,
-            preparation=list(self._prepare(number)),
-            rollout=list(self._roll_out(started)),
+            steps=self._list_steps(history, started),
+            restores=[restore for unit in self._changes if (restore := self._plan_restore(*unit))],
             risks=list(dict.fromkeys(risks)),
             places=self._located,
             new_places=new_places,
         )
 
+    def _list_steps(self, history: History, started: Collection[Unit]) -> list[Step]:
+        number = max(history)
+        uploads = [*self._intent.image_steps, *self._list_uploads(number)]
+        watched = self._list_final_waits()
+        rollout = [*self._prepare(), *self._roll_out(started, watched)]
+        checks = [Check(host, watched) for host, release in self._releases.items() if release.active][:1]
+        good = {**history, number: replace(history[number], outcome=Outcome.GOOD)}
+        prunes = [step for host in self._involved if (step := self._plan_prune(host, good))]
+        has_work = uploads or rollout or any(step.dropped for step in prunes)
+        if not has_work and all(self._has_recorded(host, history[number]) for host in self._involved):
+            return [*checks]
+        return [
+            WriteRecords(number, Stage.TARGET),
+            *uploads,
+            WriteRecords(number, Stage.UPLOADED),
+            *rollout,
+            WriteRecords(number, Stage.CURRENT),
+            *checks,
+            WriteRecords(number, Stage.GOOD),
+            *prunes,
+        ]
+
+    def _has_recorded(self, host: str, entry: Entry) -> bool:
+        state = self._states[host]
+        if not self._releases[host].services:
+            return entry.is_good and state.record.current is None
+        rejected = {number for number, own in state.record.history.items() if own.is_rejected}
+        is_good = entry.number in state.good_numbers
+        return is_good and state.record.current == entry.number and rejected.issuperset(self._intent.rejected)
+
+    def _extend_history(self, changed: Collection[str]) -> History:
+        """Continue the newest entry if it has the same target, so that a repetition displaces no release."""
+        history = dict(merge_histories(self._states))
+        for number in self._intent.rejected:
+            history[number] = replace(history[number], is_rejected=True)
+        placement = {host: list(release.services) for host, release in self._releases.items()}
+        entry = replace(self._intent.entry, changed=sorted(changed), placement=placement)
+        newest = history[max(history)] if history else None
+        if newest is None or not self._can_continue(newest):
+            created = [row.release or 0 for state in self._states.values() for row in state.containers]
+            entry = replace(entry, number=max([0, *history, *created]) + 1)
+        elif newest.is_good:
+            entry = newest
+        else:
+            entry = replace(entry, number=newest.number, changed=sorted({*newest.changed, *changed}))
+        return {**history, entry.number: entry}
+
+    def _can_continue(self, entry: Entry) -> bool:
+        if entry.is_rejected or not entry.number:
+            return False
+        stored = {host: state.releases.get(entry.number) for host, state in self._states.items()}
+        if not entry.is_good:
+            is_equal = all(release in (None, self._releases[host]) for host, release in stored.items())
+            has_target = (entry.command, entry.origin) == (self._intent.entry.command, self._intent.entry.origin)
+            return is_equal and has_target
+        if any(isinstance(step, Pull | Build) for step in self._intent.image_steps):
+            return False  # the result is unknown, and a failure must not count against the good release
+        return all(
+            (bool(entry.placement.get(host)), stored[host]) == (True, release)
+            if release.services
+            else not entry.placement.get(host)
+            for host, release in self._releases.items()
+        )
+
+    def _list_uploads(self, number: int) -> Iterator[Protect | Upload]:
+        for host, release in self._releases.items():
+            state = self._states[host]
+            if state.is_exposed and (release.services or state.record.host):
+                yield Protect(host)
+            if release.services and (number not in state.releases or not release.digests <= state.digests):
+                yield Upload(host, number, new_directory=state.directory if state.record.current is None else "")
+
+    def _plan_prune(self, host: str, history: History) -> Prune | None:
+        state, release = self._states[host], self._releases[host]
+        stored = {**state.releases, max(history): release}
+        kept = {number: stored[number] for number in sorted(select_kept(history, host) & stored.keys())}
+        step = Prune(host, sorted(state.releases.keys() - kept), kept, pruning.list_unneeded(state, kept.values()))
+        has_unused_copies = state.digests.difference(*(release.digests for release in kept.values()))
+        return step if step.dropped or step.images or has_unused_copies else None
+
+    def _plan_restore(self, host: str, name: str) -> Restore | None:
+        release, state, change = self._releases[host], self._states[host], self._changes[host, name]
+        number = revisions.find_good_release(state, name)
+        if number is None or name in self._jobs or not state.containers_of(name) or self._has_data(host, name):
+            return None
+        good = state.releases[number]
+        if good.revision_of(name) == release.revision_of(name) or not good.digests <= state.digests:
+            return None
+        if places.list_desired(release, name, state) or places.list_desired(good, name, state):
+            return None
+        followers = [
+            other
+            for other in good.active
+            if name in good.list_owners(other)
+            and any(state.is_up_to_date(row, good) for row in state.containers_of(other))
+        ]
+        update = change.update if change.update and change.update.method is not Method.COMPOSE else None
+        return Restore(host, name, number, good, update, tuple(followers))
+
     def _concerns(self, service: str) -> bool:
         return not self._scope or service in self._scope
 
-    def _complete_releases(self, scoped: Mapping[str, Release]) -> dict[str, Release]:
+    def _complete_releases(self, scoped: Mapping[str, Release], states: Mapping[str, HostState]) -> dict[str, Release]:
         releases = {}
         for host, release in scoped.items():
-            state = self._states[host]
+            state = states[host]
             releases[host] = add_start_intervals(
                 places.attach_anonymous_volumes(release, self._places[host], state), state
             )
@@ -332,27 +323,25 @@ class _Planner:
         hosts.update(host for host, services in self._intent.skipped.items() if services)
         return {host: replace(release, hosts=tuple(sorted(hosts))) for host, release in releases.items()}
 
-    def _choose_number(self) -> int | None:
-        """Reuse the number of an equal release, so that a repeated `up` keeps the previous release."""
-        if not any(release.services for release in self._releases.values()) and not self._scope:
-            return None
-        numbers = _list_numbers(self._states)
-        currents = [state.record.current for state in self._states.values() if state.record.current is not None]
-        for number in (*sorted(currents)[-1:], *sorted(numbers)[-1:]):
-            stored = {host: state.releases[number] for host, state in self._states.items() if number in state.releases}
-            if number and stored and all(self._releases[host] == release for host, release in stored.items()):
-                return number
-        return max(numbers, default=0) + 1
-
     def _find_changes(self) -> dict[Unit, Change]:
         changes = {unit: change for unit in self._units if (change := self._compare(*unit))}
         for host, name in self._ordered_units:
-            for dependency, edge in self._dependencies[name].items():
-                is_replaced = changes.get((host, dependency), _KEEP).action in _REPLACING_ACTIONS
-                is_replaced |= self._was_replaced_later(host, dependency, name)
-                if edge.get("restart") and is_replaced and changes.get((host, name), _KEEP) == _KEEP:
+            owners = self._releases[host].list_owners(name)
+            for dependency in [
+                *owners,
+                *(key for key, edge in self._dependencies[name].items() if edge.get("restart")),
+            ]:
+                change, own = changes.get((host, dependency), _KEEP), changes.get((host, name), _KEEP)
+                is_replaced = change.replaces or self._was_replaced_later(host, dependency, name)
+                is_replaced |= dependency in owners and change.action == "create"
+                if is_replaced and not own.replaces and self._states[host].containers_of(name):
                     changes[host, name] = Change("recreate", f"{dependency} is recreated", is_forced=True)
-        if any(change != _KEEP for change in changes.values()):  # as in Compose, each update runs the jobs
+        is_unfinished = any(
+            self._is_unfinished(host, row) for host, name in changes for row in self._states[host].containers_of(name)
+        )
+        if is_unfinished or any(
+            change != _KEEP for change in changes.values()
+        ):  # as in Compose, each update runs the jobs
             jobs = [unit for unit in self._units if unit[1] in self._jobs and changes.get(unit, _KEEP) == _KEEP]
             changes |= dict.fromkeys(jobs, Change("run"))
         return changes | dict(self._plan_updates(changes))
@@ -362,10 +351,10 @@ class _Planner:
         updated = set()
         for host, name in self._ordered_units:
             change, release = changes.get((host, name), _KEEP), self._releases[host]
-            if change.action not in (*_REPLACING_ACTIONS, "create", "scale") or name in self._jobs:
+            if change.action not in ("recreate", "create", "scale") or name in self._jobs:
                 continue
             is_growing = len(self._states[host].containers_of(name)) < release.scale_of(name)
-            if is_growing and change.action not in _REPLACING_ACTIONS:
+            if is_growing and not change.replaces:
                 update = plan_addition(host, name, release, self._states)
             else:
                 update = plan_update(
@@ -374,14 +363,18 @@ class _Planner:
                 updated.add(name)
             if update is not None and self._has_changed_network(host):
                 update = Update(Method.COMPOSE, "a network changes")
-            if update is not None and (change.action in _REPLACING_ACTIONS or update.method is not Method.COMPOSE):
+            if update is not None and (change.replaces or update.method is not Method.COMPOSE):
                 yield (host, name), replace(change, update=update)
+
+    def _is_unfinished(self, host: str, container: Container) -> bool:
+        """Return whether a deployment that has not become good has created a container."""
+        return (container.release or 0) > max(self._states[host].good_numbers, default=0)
 
     def _was_replaced_later(self, host: str, dependency: str, name: str) -> bool:
         """Return whether an unfinished deployment has replaced a dependency, but not yet the dependent service."""
         state = self._states[host]
-        return state.record.pending is not None and any(
-            new.id not in state.record.verified and new.release and (new.uptime_s or 0) < (old.uptime_s or 0)
+        return any(
+            self._is_unfinished(host, new) and (new.uptime_s or 0) < (old.uptime_s or 0)
             for new in state.containers_of(dependency)
             for old in state.containers_of(name)
         )
@@ -392,46 +385,32 @@ class _Planner:
         containers = state.containers_of(name)
         if not containers:
             return Change("create") if release.scale_of(name) else None
-        if outdated := data_guard.compare_writable_files(release, name, state)[0]:
-            return Change("recreate", f"{', '.join(outdated)} changed", is_forced=True)
-        parts = release.list_changes(name, state.current) if name in state.current.services else []
-        is_verified = not parts and all(container.id in state.record.verified for container in containers)
-        has_hash = all(container.config_hash == state.config_hashes.get(name) for container in containers)
-        if not is_verified and (not has_hash or self._has_changed_network(host)):
-            return (
-                Change("recreate", f"{', '.join(parts)} changed")
-                if parts
-                else Change("update", "differs from the release")
-            )
-        image = state.images.get(release.image_of(name))
-        if image is None or any(container.image_id != image.id for container in containers):
-            return Change("recreate", "image changed")
+        if files := data_guard.compare_writable_files(release, name, state)[0]:
+            return Change("recreate", f"{', '.join(files)} changed", is_forced=True)
+        if outdated := [container for container in containers if not state.is_up_to_date(container, release)]:
+            return Change("recreate", revisions.explain_outdated(state, outdated[0], release))
         if len(containers) != release.scale_of(name):
             return Change("scale")
         has_completed = name in self._jobs and all((row.status, row.exit_code) == ("exited", 0) for row in containers)
         if not has_completed and not all(container.is_live for container in containers):
             return Change("start")
+        is_verified = all(state.is_verified(container) for container in containers)
         return None if is_verified and (has_completed or all(row.is_working for row in containers)) else _KEEP
 
     def _has_changed_network(self, host: str) -> bool:
-        old: Model = self._states[host].current.model.get("networks", {})
-        new: Model = self._releases[host].model.get("networks", {})
-        return any(_omit_empty(old[key]) != _omit_empty(new[key]) for key in old.keys() & new.keys())
+        state = self._states[host]
+        return any(
+            self._releases[host].changes_network_of(state.get_release(number))
+            for number in (state.record.current, state.pending)
+        )
 
     def _list_departed(self, host: str) -> list[str]:
         present = {container.service for container in self._states[host].containers}
         return sorted(filter(self._concerns, present.difference(self._releases[host].services, self._intent.unmanaged)))
 
-    def _prepare(self, number: int | None) -> Iterator[Step]:
+    def _prepare(self) -> Iterator[Step]:
         proxy = self._intent.proxy.partition("/")[2]
         for host, release in self._releases.items():
-            state = self._states[host]
-            if (
-                number is not None
-                and number not in state.releases
-                and (release.services or state.containers or state.record.host)
-            ):
-                yield Upload(host)
             known = self._intent.known_networks
             for arguments in preconditions.plan_external_networks(host, release.model, self._states, known, proxy):
                 yield CreateNetwork(host, tuple(arguments))
@@ -476,7 +455,7 @@ class _Planner:
                     if not needs[dependant] and dependant in pending:
                         unblocked.add(dependant)
 
-    def _roll_out(self, started: Collection[Unit]) -> Iterator[Step]:
+    def _roll_out(self, started: Collection[Unit], final_waits: Sequence[Await]) -> Iterator[Step]:
         departed = {host: list(names) for host, names in self._departed.items()}
         pending_moves = list(self._moves)
         for wave in self._waves:
@@ -488,10 +467,15 @@ class _Planner:
                 yield from self._vacate_and_start(host, names, departed, pending_moves)
             for _, name in wave:
                 yield from self._hand_over(host, name, departed)
-        for host in self._releases:
-            if changed := [name for other, name in self._changes if other == host]:
-                yield Await(host, dict.fromkeys(changed, Goal.SETTLED))
+        yield from final_waits
         yield from (self._remove(host, departed[host]) for host in reversed(list(self._releases)) if departed[host])
+
+    def _list_final_waits(self) -> list[Await]:
+        """A service that has worked must stay up. Any other service must work by now."""
+        goals: defaultdict[str, dict[str, Goal]] = defaultdict(dict)
+        for host, name in self._changes:
+            goals[host][name] = Goal.WORKING if self._choose_goal(name) is Goal.WORKING else Goal.SETTLED
+        return [Await(host, goals[host]) for host in self._releases if host in goals]
 
     def _vacate_and_start(
         self, host: str, names: Sequence[str], departed: dict[str, list[str]], pending_moves: list[Move]
@@ -557,38 +541,13 @@ class _Planner:
             for name in names
             for source in data_guard.compare_writable_files(release, name, state)[0]
         }
-        restorable = [
-            name
-            for name in names
-            if name in state.current.active
-            and name not in self._jobs
-            and self._changes[host, name].action in _REPLACING_ACTIONS
-            and not self._has_data(host, name)
-            and not places.list_desired(release, name, state)
-            and not places.list_desired(state.current, name, state)
-        ]
-        followers = [
-            name
-            for name, owner in state.current.namespace_owners.items()
-            if owner in restorable
-            and name not in names
-            and any(container.id in state.record.verified for container in state.containers_of(name))
-        ]
         return Start(
             host,
-            {name: self._choose_goal(name) for name in names},
+            goals={name: self._choose_goal(name) for name in names},
+            changes={name: self._changes[host, name] for name in names},
             removed=tuple(removed),
             files=tuple(sorted(files)),
-            recreated=tuple(name for name in names if self._changes[host, name].is_forced),
-            kept=tuple(name for name in names if self._keeps_adopted_containers(host, name)),
-            restorable=tuple(restorable),
-            followers=tuple(followers),
         )
-
-    def _keeps_adopted_containers(self, host: str, name: str) -> bool:
-        image = self._releases[host].image_of(name)
-        is_adopted = any(container.image != image for container in self._states[host].containers_of(name))
-        return is_adopted and self._changes[host, name].action not in _REPLACING_ACTIONS
 
     def _choose_goal(self, name: str) -> Goal:
         """Demand a working container only where one can be lost. A new cluster, for one, needs all its members."""
@@ -607,8 +566,3 @@ class _Planner:
         is_moving = any(name in release.active for release in self._releases.values())
         is_exclusive = old is None or old.keys() & {"ports", "container_name", "network_mode"}
         return not is_moving or bool(is_exclusive) or self._has_data(host, name)
-
-
-def _omit_empty(definition: Model) -> Model:
-    """Omit the empty values that only some of Compose's output formats have."""
-    return {key: value for key, value in definition.items() if value}

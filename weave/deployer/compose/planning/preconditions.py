@@ -7,7 +7,7 @@ from weave.api.monitoring.workloads import endpoints_with_workloads
 from weave.api.networks import NetworkReport
 from weave.deployer.compose.data.places import Places
 from weave.deployer.compose.files.host_file import LocalPath, list_file_uses, list_resources
-from weave.deployer.compose.project import Model, Project
+from weave.deployer.compose.project import Model, Project, unescape
 from weave.deployer.compose.release import Release, as_path, is_copy
 from weave.deployer.compose.state import MISSING, HostState
 from weave.deployer.reports import peer_name_of, require_one_network
@@ -40,9 +40,7 @@ def require_all_hosts_listed(project: Project, states: Mapping[str, HostState]) 
 def require_unused(unreachable: Collection[str], states: Mapping[str, HostState], places: Places) -> None:
     """Raise `LocalError` unless an earlier deployment has seen these hosts without data, and left them no service."""
     releases = [
-        state.get_release(number)
-        for state in states.values()
-        for number in (state.record.current, state.record.pending)
+        state.get_release(number) for state in states.values() for number in (state.record.current, state.pending)
     ]
     for host in unreachable:
         if host not in places or places[host] or any(host in release.hosts for release in releases):
@@ -86,6 +84,11 @@ def require_sources(
         volume = release.model[section][key]
         if section == "volumes" and volume.get("external") and volume["name"] not in state.volumes:
             raise LocalError(f"{host} lacks the external volume {volume['name']}, which {service} mounts")
+        if section == "volumes" and not volume.get("external") and _has_other_options(volume, state):
+            raise LocalError(
+                f"the volume {volume['name']} on {host} has another driver or other options than your file, and Docker "
+                "cannot change them; give the volume a new `name`, or restore its definition"
+            )
     for use in list_file_uses(release.model, [service]):
         path = as_path(use.source)
         if is_copy(path) or use.source in release.facts[service]["files"] or state.content_of(path) != MISSING:
@@ -97,6 +100,20 @@ def require_sources(
             )
         if not use.creates_directory:
             raise LocalError(f"{host} lacks {state.resolve(path)}, which {service} mounts without create_host_path")
+
+
+def _has_other_options(volume: Model, state: HostState) -> bool:
+    """Return whether Compose has created a volume from another definition."""
+    existing = state.volume_definitions.get(volume["name"])
+    if existing is None:
+        return False
+    options = {key: unescape(str(value)) for key, value in volume.get("driver_opts", {}).items()}
+    actual = dict(existing.get("Options") or {})
+    for own in (options, actual):
+        if "bind" in own.get("o", "") and "device" in own:
+            own["device"] = state.resolve(as_path(own["device"]))
+    drivers = {driver.removesuffix(":latest") for driver in (volume.get("driver", "local"), existing["Driver"])}
+    return len(drivers) > 1 or options != actual
 
 
 def plan_external_networks(

@@ -95,10 +95,8 @@ def plan_update(
     if reason := next(_list_reasons_for_compose(name, release, state), ""):
         return Update(Method.COMPOSE, reason)
     # A stopped replica is not worth its IP, and Compose would start it together with a new container.
-    ranked = sorted(containers, key=lambda row: (not row.is_working, row.id not in state.record.verified, row.name))
+    ranked = sorted(containers, key=lambda row: (not row.is_working, not state.is_verified(row), row.name))
     kept = [row for row in ranked[: release.scale_of(name)] if row.is_working or row is ranked[0]]
-    image = state.images.get(release.image_of(name))
-    wanted = (state.config_hashes.get(name), image and image.id)
     reason = next(_list_reasons_to_stop_first(name, release, state, config.get("order", "")), "")
     serving = [row for other in states.values() for row in other.containers_of(name) if row.is_working]
     has_other_replica = len(serving) > (1 if kept[0].is_working else 0)
@@ -108,7 +106,7 @@ def plan_update(
     return Update(
         method=stop_first if reason else Method.START_FIRST,
         reason=reason,
-        outdated=tuple(row.id for row in kept if is_forced or (row.config_hash, row.image_id) != wanted),
+        outdated=tuple(row.id for row in kept if is_forced or not state.is_up_to_date(row, release)),
         surplus=tuple(row.id for row in ranked if row not in kept),
         monitor_s=min(ceil(monitor_s), MAX_MONITOR_S) if is_first else 0,
         keeps_names=not any("container_name" in definition for definition in definitions),
@@ -153,7 +151,7 @@ def add_start_intervals(release: Release, state: HostState) -> Release:
         if current is None:
             is_new = not state.containers_of(name)
         else:
-            is_new = not {"scale", "deploy"}.issuperset(release.list_changes(name, state.current))
+            is_new = not {"deploy"}.issuperset(release.list_changes(name, state.current))
         is_wanted = is_new and state.docker_api >= START_INTERVAL_API and _is_replaced_by_router(name, release, state)
         if is_wanted or (current is not None and current.get("healthcheck") == early):
             services[name] = {**service, "healthcheck": early}

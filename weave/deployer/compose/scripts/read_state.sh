@@ -57,6 +57,9 @@ read_state() {
     section networks; docker network inspect $(docker network ls -q)
     section api; docker version -f '{{.Server.APIVersion}}'
     section volumes; docker volume ls -q
+    section 'own volumes'
+    docker volume ls -q --filter "label=com.docker.compose.project=$PROJECT" | xargs -r docker volume inspect
+    section mode; stat -Lc %a "$ROOT" 2>/dev/null || :
     section platform; docker version -f '{{.Server.Os}}/{{.Server.Arch}}'
     section images; {
         [ ! -e "$DIRECTORY/.weave/ledger" ] || cut -d ' ' -f 1 "$DIRECTORY/.weave/ledger"

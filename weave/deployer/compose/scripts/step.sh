@@ -12,4 +12,4 @@ remove() {
     printf %s "$hooks" | compose - rm --force -- "$@"
 }
 
-record_containers() { (umask 077; containers > started.new; mv started.new started.json); }
+record_containers() { (umask 077; containers > started.new; sync started.new; mv started.new started.json); }
