@@ -2,6 +2,7 @@
 
 DEFAULT_SOCKET = "/run/weave/weave.sock"
 """The socket path of the router's control API."""
+DEFAULT_STATE_DIR = "/var/lib/weave"
 NPC_SOCKET_NAME = "npc.sock"
 """The router expects the socket of weave-npc in the directory of its own socket."""
 DEFAULT_NPC_SOCKET = f"/run/weave/{NPC_SOCKET_NAME}"

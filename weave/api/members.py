@@ -14,6 +14,8 @@ from weave.model.addresses import ip_address, is_address
 from weave.model.names import PeerName, is_peer_name
 from weave.schema import Key, Record, list_of, text
 
+MEMBERS_FILE = "members.json"
+"""The name of the file in the state directory of a Kubernetes node."""
 MAX_FILE_BYTES = 16 << 20
 MAX_MEMBERS = 10_000
 MAX_NODE_ADDRESSES = 64

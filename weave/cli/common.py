@@ -6,6 +6,7 @@ import shutil
 import sys
 from collections.abc import Callable, Sequence
 from functools import wraps
+from pathlib import Path
 from typing import Any
 
 import click
@@ -14,6 +15,7 @@ from weave.api.client import Client
 from weave.api.text.suggestions import suggest_similar_name
 from weave.cli.tables import Terminal
 from weave.config.advice import config_command_hint
+from weave.defaults import DEFAULT_STATE_DIR
 
 MIN_COLUMNS = 80
 """The minimum width for tables."""
@@ -28,6 +30,11 @@ def socket_path() -> str | None:
     """Return the path from `--socket` or `WEAVE_SOCKET`; None for the default."""
     given: str | None = click.get_current_context().find_root().obj
     return given
+
+
+def state_directory() -> Path:
+    """Return the default state directory of this host's router."""
+    return Path(os.environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR)
 
 
 def router_client() -> Client:

@@ -7,7 +7,7 @@ from functools import cache
 from typing import NoReturn
 
 from weave import __version__
-from weave.defaults import DEFAULT_BGP_HOLD_TIME_S, DEFAULT_SOCKET, LOG_LEVELS
+from weave.defaults import DEFAULT_BGP_HOLD_TIME_S, DEFAULT_SOCKET, DEFAULT_STATE_DIR, LOG_LEVELS
 
 DEFAULT_CONTROL_PORT = 6783
 DEFAULT_VXLAN_PORT = 6784
@@ -16,7 +16,6 @@ DEFAULT_RANGE = "10.32.0.0/12"
 DEFAULT_NETWORK_RANGE = "10.32.0.0/11"
 """The `--network-range` of `weave cluster name`. It contains the default range."""
 DEFAULT_DNS_DOMAIN = "weave.local."
-DEFAULT_STATE_DIR = "/var/lib/weave"
 DEFAULT_FLOW_CACHE = "on"
 DEFAULT_BGP_AS = 64513
 """The default local AS: the second private AS number (RFC 6996), because LAN routers often use the first."""

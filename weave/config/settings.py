@@ -13,8 +13,8 @@ from pathlib import Path
 
 from weave.config.bgp import BgpPeerConfig, parse_asn, parse_bgp_peer, parse_hold_time
 from weave.config.clusters import parse_cluster, parse_cluster_peers
-from weave.config.options import DEFAULT_FLOW_CACHE, DEFAULT_RANGE, DEFAULT_STATE_DIR, build_parser
-from weave.defaults import DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
+from weave.config.options import DEFAULT_FLOW_CACHE, DEFAULT_RANGE, build_parser
+from weave.defaults import DEFAULT_SOCKET, DEFAULT_STATE_DIR, LOG_LEVELS, MAX_PORT
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_RESOLV_CONF_BYTES
 from weave.errors import LocalError

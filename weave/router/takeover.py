@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from store import Store
-from weave.config.options import DEFAULT_STATE_DIR
 from weave.config.settings import Settings
+from weave.defaults import DEFAULT_STATE_DIR
 from weave.kube.node.cni.weave_net_cni import BIN_DIR, CONF_DIR, is_plugin_link, remove_cni_files
 from weave.net.weave_net.detection import read_leftovers
 

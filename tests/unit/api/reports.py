@@ -7,6 +7,7 @@ OVERVIEW = """\
        Protocol: weave 3..3
            Name: 7a:9f:eb:b6:0c:6e(h1)
      Encryption: enabled
+      Admission: hosts with the password
   PeerDiscovery: enabled
         Targets: 2
     Connections: 2 (1 established, 1 failed)

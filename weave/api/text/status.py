@@ -19,6 +19,7 @@ from weave.api.report import (
     PeerReport,
     RangeOwnerReport,
     Report,
+    RouterReport,
 )
 from weave.api.text.formatting import align_columns, format_age
 from weave.api.text.ids import SHORT_CHARACTERS, short_id
@@ -77,13 +78,14 @@ def _router_status_fields(report: Report) -> list[tuple[str, str]]:
         for peer in router["Peers"]
         for connection in peer["Connections"]
     )
-    admitted = "only the cluster's nodes" if router.get("MembersOnly") else "everyone who can connect"
+    admitted = _describe_admission(router)
     encryption = "enabled" if router["Encryption"] else f"disabled (no password: {admitted} may join)"
     return [
         ("Service", "router"),
         ("Protocol", f"{router['Protocol']} {router['ProtocolMinVersion']}..{router['ProtocolMaxVersion']}"),
         ("Name", f"{router['Name']}({router['NickName']})"),
         ("Encryption", encryption),
+        ("Admission", admitted),
         ("PeerDiscovery", "enabled" if router["PeerDiscovery"] else "disabled"),
         ("Targets", str(len(router["Targets"]))),
         ("Connections", f"{len(router['Connections'])}{_format_state_counts(connections, '({})')}"),
@@ -92,6 +94,12 @@ def _router_status_fields(report: Report) -> list[tuple[str, str]]:
         *([("Drained", ", ".join(drained))] if (drained := report.get("Drained")) else []),
         *([("Clusters", summarise_clusters(clusters))] if (clusters := report.get("Clusters")) else []),
     ]
+
+
+def _describe_admission(router: RouterReport) -> str:
+    if router.get("MembersOnly"):
+        return "only the cluster's nodes"
+    return "hosts with the password" if router["Encryption"] else "everyone who can connect"
 
 
 def _format_state_counts(counts: Counter[str], frame: str) -> str:

@@ -1,6 +1,5 @@
 """Diagnose why a router does not respond: the router is stopped, suspended, hung or busy."""
 
-import os
 import socket
 import time
 from pathlib import Path
@@ -9,6 +8,7 @@ from weave.api import codes
 from weave.api.client import Client, Unreachable
 from weave.api.diagnosis.check import CheckReport
 from weave.api.diagnosis.findings import Finding
+from weave.cli.common import state_directory
 from weave.defaults import LOG_LINK_NAME
 from weave.diagnosis.findings.hosts.host import host_findings
 from weave.diagnosis.findings.hosts.offline import CpuUsage, router_down_finding, unresponsive_router_finding
@@ -24,7 +24,6 @@ RESPONSE_TIMEOUT_S = 1.0
 """The timeout of the first liveness request. A healthy router responds within milliseconds."""
 BUSY_TIMEOUT_S = 10.0
 """The longer timeout for a busy router or host. A hung router uses no CPU time during this timeout."""
-DEFAULT_STATE_DIR = "/var/lib/weave"
 
 
 def diagnose_router(
@@ -58,11 +57,6 @@ def candidate_log_paths(router: Client) -> list[Path]:
     """Return the possible paths of the router's log file, in the state directory and beside the API socket."""
     beside = Path(router.socket_path).parent
     return [state_directory() / "router.log", beside / "router.log", beside / LOG_LINK_NAME]
-
-
-def state_directory() -> Path:
-    """Return the default state directory of this host's router."""
-    return Path(os.environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR)
 
 
 def require_router_not_suspended(router: Client) -> None:

@@ -1,5 +1,6 @@
 """Commands that manage peers: connect, invite, forget, rmpeer, prime."""
 
+import os
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -7,14 +8,16 @@ from pathlib import Path
 import click
 
 from weave.api.client import Refused
+from weave.api.members import MAX_FILE_BYTES, MEMBERS_FILE, decode_members
 from weave.api.presence import RMPEER_DEADLINE_S
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
-from weave.cli.common import print_json, print_token, router_client, with_output_options
+from weave.cli.common import print_json, print_token, router_client, state_directory, with_output_options
 from weave.cli.duration_type import Duration
-from weave.errors import LocalError, WeaveError
+from weave.errors import LocalError, RemoteError, WeaveError
 from weave.install import environment, files
 from weave.system.router_command import SERVICE, SERVICE_OPTIONS, start_command
+from weave.system.text_files import read_file
 
 PRIME_ROUND_S = 60
 """The timeout of one request. `weave prime` repeats the request until the range is divided."""
@@ -24,10 +27,12 @@ PRIME_ROUND_S = 60
 @click.option("--replace", is_flag=True, help="Replace all stored peers. Without PEER, remove them all.")
 @click.argument("peers", nargs=-1, metavar="[PEER]...")
 def connect(peers: Sequence[str], replace: bool) -> None:
-    """Add peers (host or host:port) to connect to."""
+    """Add peers (host, host:port, or the name of a Kubernetes node) to connect to."""
     if not peers and not replace:
         raise click.UsageError("specify at least one peer, or use --replace to remove all stored peers")
-    router_client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": replace})
+    nodes = _read_node_addresses()
+    targets = [nodes.get(peer, [peer])[0] for peer in peers]
+    router_client().request_or_raise("POST", "connect", body={"peer": targets, "replace": replace})
     if replace:
         _warn_of_peers_restored_at_restart()
 
@@ -66,12 +71,31 @@ def forget(peers: Sequence[str]) -> None:
     """Stop connecting to peers. Established connections are kept."""
     router = router_client()
     before = router.report()["Router"]["Targets"]
-    router.request_or_raise("POST", "forget", body={"peer": list(peers)})
+    nodes = _read_node_addresses()
+    targets = [target for peer in peers for target in (peer, *nodes.get(peer, ()))]
+    router.request_or_raise("POST", "forget", body={"peer": targets})
     if router.report()["Router"]["Targets"] == before:
         raise LocalError(
             f"{', '.join(peers)} is not a configured peer; `weave status targets` lists all configured peers"
         )
+    for node, addresses in nodes.items():
+        if set(addresses).intersection(targets):
+            click.echo(
+                f"weave: the router will dial {node} again, until you run `kubectl delete node {node}`", err=True
+            )
     _warn_of_peers_restored_at_restart()
+
+
+def _read_node_addresses() -> dict[str, Sequence[str]]:
+    """Return the addresses of each Kubernetes node by its name; empty if this host is not a node."""
+    path = state_directory() / MEMBERS_FILE
+    if not os.access(path, os.R_OK):
+        return {}
+    try:
+        members = decode_members(read_file(path, MAX_FILE_BYTES)).members
+    except (OSError, RemoteError) as exc:
+        raise LocalError(f"cannot read the list of nodes in {path}: {exc}; check the log of the agent") from exc
+    return {member.node: member.addresses for member in members if member.addresses}
 
 
 def _warn_of_peers_restored_at_restart() -> None:

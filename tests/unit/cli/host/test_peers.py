@@ -1,9 +1,12 @@
-"""`weave forget` and `weave connect --replace` on a host with the systemd service."""
+"""`weave forget` and `weave connect --replace` on a host with the systemd service, and on a Kubernetes node."""
+
+from pathlib import Path
 
 import pytest
 
-from tests.unit.api.fake import FakeControl
+from tests.unit.api.fake import YOU, FakeControl
 from tests.unit.cli.conftest import Run
+from weave.api.members import MEMBERS_FILE, Member, encode_members
 from weave.cli.host import peers
 from weave.install import files
 from weave.system.router_command import SERVICE
@@ -28,3 +31,15 @@ def test_removing_a_peer_warns_if_a_restart_restores_it(
     done = run(*command.split())
     assert (done.exit_code, bool(done.stderr)) == (0, bool(warning))
     assert warning in done.stderr
+
+
+def test_the_name_of_a_node_stands_for_its_address(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("WEAVE_STATE_DIR", str(tmp_path))
+    (tmp_path / MEMBERS_FILE).write_bytes(encode_members([Member("n2", YOU, "key", ("10.0.0.9", "203.0.113.9"))]))
+    assert run("connect", "n2", "vps").exit_code == 0
+    assert router.targets == ["10.0.0.9", "vps"]
+    done = run("forget", "n2")
+    assert (done.exit_code, router.targets) == (0, ["vps"])
+    assert "will dial n2 again" in done.stderr
