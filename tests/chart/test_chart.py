@@ -30,6 +30,7 @@ ROUTER_CAPABILITIES = (
     "SYS_CHROOT",
     "SYS_NICE",
     "DAC_OVERRIDE",
+    "KILL",
 )
 CORE = {
     "list pods",

@@ -12,7 +12,8 @@ NOT_FOUND = 404
 TOO_LARGE = 413
 """HTTP status 413, which is also used for a response that exceeds the client's size limits."""
 _ADVICE = {
-    401: "the API server rejected the credentials; the service account or its token may have been deleted",
+    401: "the API server rejected the credentials; if the service account was recreated, run "
+    "`kubectl -n kube-system rollout restart daemonset/weave-net`",
     403: "weave's service account lacks this RBAC permission; apply weave.yaml again, or "
     "enable the feature in the Helm chart",
     NOT_FOUND: "the object or its kind does not exist",

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from weave.kube.reflector import Change, InitialListDone, ObjectDeleted, ObjectUpserted
+from weave.kube.reflector import Change, InitialListDone, ObjectDeleted, ObjectUpserted, WatchHealth
 from weave.kube.resource import Object
 
 
@@ -35,6 +35,8 @@ class Informer[T]:
         """Create the cache. `parse` converts each object (None skips it); `index` computes its index keys."""
         self.is_synced = False
         """The initial list is complete. Until then, an object that is missing from the cache may still exist."""
+        self.denial = ""
+        """The error with which the API server denies the watch; empty if it does not."""
         self._parse = parse
         self._index_function = index
         self._objects: dict[str, T] = {}
@@ -71,6 +73,8 @@ class Informer[T]:
                     updates += self._set_object(key, None)
                 case InitialListDone():
                     self.is_synced = True
+                case WatchHealth():
+                    self.denial = change.message if change.is_denied else ""
         if updates or self.is_synced != was_synced:
             for subscriber in self._subscribers:
                 subscriber(updates)

@@ -69,8 +69,6 @@ CLAIM_VALID_S = 20.0
 """A claim expires after this time, so that a suspended process does not act on a stale claim."""
 SETTLE_S = 30.0
 """The minimum router uptime before an address takeover; the router must first learn the IPAM ring by gossip."""
-REFUSED_RETRY_S = 60.0
-"""The delay before retrying the takeover of a peer that turned out to be reachable."""
 CLAIM_JITTER_S = 3.0
 """A random delay keeps the agents from all claiming a deleted node at once."""
 EVENT_BURST = 10

@@ -103,6 +103,8 @@ class WatchHealth:
     """The kind is not installed, and is treated as having no objects."""
     is_forbidden: bool = False
     """RBAC forbids reading the kind."""
+    is_denied: bool = False
+    """The API server rejects the credentials, or `is_forbidden`. Unlike an outage, that needs an operator."""
 
 
 type Change = ObjectUpserted | ObjectDeleted | InitialListDone | WatchHealth
@@ -323,7 +325,9 @@ class Reflector:
             floor = min(failure.retry_after_s, limits.MAX_RETRY_AFTER_S)
             self._back_off(now, floor * self._rng.uniform(1.0, 1.25))
         return self._report_health(
-            WatchHealth(is_healthy=False, message=str(failure), is_forbidden=status == FORBIDDEN)
+            WatchHealth(
+                is_healthy=False, message=str(failure), is_forbidden=status == FORBIDDEN, is_denied=status in DENIED
+            )
         )
 
     def _handle_expired_version(self, now: float) -> list[Change]:

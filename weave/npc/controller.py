@@ -237,7 +237,8 @@ class PolicyController:
     def enforcement_error(self) -> str:
         """Return the enforcement error; empty if the current rules are loaded in the kernel."""
         repairs = (self._bridge_netfilter.reconciler, self.enforcer.drift_reconciler)
-        return self._enforcement_error or "; ".join(repair.error for repair in repairs if repair.error)
+        repair_errors = "; ".join(repair.error for repair in repairs if repair.error)
+        return self._enforcement_error or repair_errors or self.policy_store.source_health.denial
 
     @property
     def is_starting(self) -> bool:

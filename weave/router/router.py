@@ -50,6 +50,7 @@ from weave.router.components import RouterComponents
 from weave.router.control import RouterControl
 from weave.router.host_lock import HostLock, host_lock
 from weave.router.http_servers import start_http_servers
+from weave.router.pod_sandboxes import stop_pod_sandboxes
 from weave.router.state_migration import migrate_state
 from weave.router.takeover import take_over_from_weave_net
 from weave.system.commands import run_program
@@ -86,6 +87,8 @@ async def wipe(
         settings.socket.with_name(name).unlink(missing_ok=True)
     try:
         await _remove_kernel_state(settings, config, datapath, containers)
+        if settings.expect_agent:
+            await trio.to_thread.run_sync(stop_pod_sandboxes, containers)
         _remove_runtime_files(settings)
         await _roll_back_policy_change(settings)
         await remove_started_npc(settings)

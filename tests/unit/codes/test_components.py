@@ -204,6 +204,7 @@ async def test_a_host_with_too_many_addresses(monkeypatch: pytest.MonkeyPatch) -
     [
         case("cni-config-overridden", BROKEN, "overridingConfig", "05-cilium.conflist"),
         case("pods-not-attached", BROKEN, "unattached", [f"shop/web-{number}" for number in range(20)]),
+        case("agent-denied", BROKEN, "denied", "listing pods failed with status 401"),
         case("node-needs-password", WARNING, "needPassword", ["vps"]),
     ],
 )

@@ -22,10 +22,18 @@ from weave.router.http_servers import serve
 RANGE = "10.32.0.0/12"
 
 
+class FakeRouter(FakeControl):
+    """Reports the targets that it was given."""
+
+    def report(self):
+        self.the_report["Router"]["Targets"] = sorted(self.targets)
+        return self.the_report
+
+
 class Scene:
     def __init__(self, path):
         self.path = path
-        self.cluster, self.control = FakeCluster(), FakeControl()
+        self.cluster, self.control = FakeCluster(), FakeRouter()
         self.cluster.add_node("n1", "192.0.2.1")
         self.cluster.add_node("n2", "192.0.2.2")
         record = create_record("b", RANGE)

@@ -1,12 +1,17 @@
 """The agent between an API server and a router that exist in this process."""
 
+from dataclasses import replace
+
 import pytest
+import trio
 
 from tests.unit.api.fake import ME, YOU
-from tests.unit.kube.scene import RANGE, Scene
-from tests.unit.kube.server import until
+from tests.unit.kube.cluster import NODES
+from tests.unit.kube.scene import Scene
+from tests.unit.kube.server import Reply, until
 from weave.kube import limits
-from weave.kube.node.record.membership import encode_record
+from weave.kube.node.record.membership import add_member, encode_record, finish_takeover
+from weave.kube.node.record.state_file import save_identity
 
 
 @pytest.fixture(autouse=True)
@@ -126,20 +131,87 @@ async def test_deleted_node_is_reclaimed_once_it_is_unreachable(scene, caplog):
     async with scene.playing():
         await until(scene.ready.exists)
         scene.cluster.delete_node("n2")
-        await until(lambda: "is still reachable" in caplog.text)
+        await until(lambda: any("is still reachable" in str(vars(record)) for record in caplog.records))
         assert YOU in scene.cluster.record["members"]
         scene.lose(YOU)
         await until(lambda: scene.cluster.record["leaving"] == {} and len(scene.cluster.record["members"]) == 1)
         assert taken == [(YOU, ME)]
+        assert scene.cluster.record["removed"] == [YOU]
+
+
+@pytest.mark.slow
+async def test_the_only_node_reclaims_its_former_addresses_before_pods_can_start(scene):
+    reclaimed = trio.Event()
+
+    async def take_over(peer, *, force):
+        assert (peer, force) == (YOU, True)
+        reclaimed.set()
+        return 42
+
+    scene.control.take_over_ranges = take_over
+    scene.cluster.delete_node("n2")
+    scene.lose(YOU)
+    async with scene.playing(has_policy_table=False):
+        await until(reclaimed.is_set)
+        assert not scene.ready.exists()
+
+
+@pytest.mark.slow
+async def test_an_older_record_does_not_stop_the_router(scene):
+    older = add_member(replace(scene.record, members={YOU: scene.record.members[YOU]}), "02:00:00:00:00:07", "n1")
+    scene.cluster.config_map["data"]["cluster"] = encode_record(older)
+    async with scene.playing():
+        await until(lambda: ME in scene.cluster.record["members"])
+        assert not scene.control.stopped.is_set()
+
+
+async def test_a_router_that_was_reset_between_two_polls_is_exposed_again(scene):
+    async with scene.playing():
+        await until(scene.ready.exists)
+        scene.control.masquerade = None
+        save_identity(scene.path, f"{YOU} {'A' * 172}")
+        await until(lambda: scene.control.masquerade)
+
+
+@pytest.mark.slow
+async def test_the_operators_targets_outlast_changes_of_nodes_and_restarts_of_the_agent(scene):
+    async with scene.playing():
+        await until(lambda: scene.control.targets == ["192.0.2.2"])
+        scene.control.targets += ["198.51.100.7", "192.0.2.4"]
+        scene.cluster.add_node("n3", "192.0.2.3")
+        scene.cluster.add_node("n4", "192.0.2.4")
+        await until(lambda: "192.0.2.3" in scene.control.targets)
+    for node in ("n2", "n4"):
+        scene.cluster.delete_node(node)
+    (scene.path / "npc.sock").unlink()
+    async with scene.playing():
+        await until(lambda: scene.control.targets == ["198.51.100.7", "192.0.2.4", "192.0.2.3"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("status", [401, 403])
+async def test_agent_is_unready_while_the_api_server_denies_it(scene, monkeypatch, status):
+    monkeypatch.setattr(limits, "DENIED_RETRY_S", 0.02)
+    denials = []
+
+    def answer(request):
+        return denials[0] if denials and request.path == NODES else scene.cluster(request)
+
+    async with scene.playing(answer):
+        await until(scene.ready.exists)
+        denials.append(Reply(status, {}))
+        scene.cluster.add_node("n3", "192.0.2.3")  # ends the watch
+        await until(lambda: not scene.ready.exists())
+        denials.clear()
+        scene.cluster.add_node("n4", "192.0.2.4")  # the fake opens a watch only when it has an event
+        await until(scene.ready.exists)
 
 
 @pytest.mark.slow
 async def test_agent_that_was_removed_ends_its_router(scene):
     async with scene.playing():
         await until(scene.ready.exists)
-        scene.cluster.config_map["data"]["cluster"] = encode_record(
-            type(scene.record)("b", RANGE, scene.record.ipam_seed_peers, {YOU: scene.record.members[YOU]}, {})
-        )
+        scene.cluster.config_map["data"]["cluster"] = encode_record(finish_takeover(scene.record, ME))
         await until(scene.control.stopped.is_set)
         assert not scene.control.wiped
 

@@ -5,11 +5,11 @@ import pytest
 from tests.unit.api.fake import ME, YOU
 from tests.unit.kube.scene import Scene
 from tests.unit.kube.server import until
-from weave.api.members import Member
+from weave.api.members import MEMBERS_FILE, Member
 from weave.kube import limits
 from weave.kube.node.member_sync import list_members, load_members
 from weave.kube.node.nodes import IDENTITY_ANNOTATION, read_node
-from weave.kube.node.record.state_file import MEMBERS_FILE, save_identity
+from weave.kube.node.record.state_file import save_identity
 
 KEY = "A" * 171 + "="
 

@@ -19,6 +19,7 @@ from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import PodSource
+from weave.npc.source.store import SourceHealth
 
 
 @pytest.fixture
@@ -125,6 +126,17 @@ async def test_failed_load_is_reported_and_retried(kernel, nursery, tmp_path, au
     kernel.error = ""
     await trio.sleep(MAX_BACKOFF_S)
     assert (controller.is_ready, kernel.loads) == (True, 1)
+
+
+async def test_a_denied_watch_makes_the_controller_unready_but_an_outage_does_not(
+    kernel, nursery, tmp_path, autojump_clock
+):
+    controller = start(nursery, kernel, tmp_path)
+    await controller.initial_policy_enforced.wait()
+    controller.policy_store.apply([SourceHealth(is_healthy=False, message="pods: 401", denial="401")])
+    assert (controller.is_ready, controller.enforcement_error) == (False, "401")
+    controller.policy_store.apply([SourceHealth(is_healthy=False, message="pods: no response")])
+    assert controller.is_ready
 
 
 async def test_failed_restore_makes_the_controller_unready_until_it_succeeds(kernel, nursery, tmp_path, autojump_clock):

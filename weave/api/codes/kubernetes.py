@@ -77,3 +77,9 @@ ROUTER_DOES_NOT_ENCRYPT = Risk(
     "the links of {host} are not encrypted, because its router runs with --no-password, unlike other routers",
     remedy="restart the weave pods, so that all routers have the same options",
 )
+AGENT_DENIED = Failure(
+    "agent-denied",
+    "container",
+    "new pods do not start on this node, because the API server denies weave's agent: {error}",
+    remedy="apply the manifest or chart again, and run `kubectl -n kube-system rollout restart daemonset/weave-net`",
+)

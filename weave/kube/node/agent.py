@@ -10,7 +10,6 @@ is unreachable nothing changes: the router, the plugin and the kernel keep their
 import logging
 import random
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import partial
 from math import inf
 
@@ -31,11 +30,10 @@ from weave.kube.node.further_addresses import FurtherAddressPlanner
 from weave.kube.node.member_sync import MemberSync
 from weave.kube.node.nodes import NodeView, PeerNode, choose_peers, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.record.join import SavedMembership
 from weave.kube.node.record.reclaim_service import IpRangeReclaimService
 from weave.kube.node.record.registration import rfc3339_now
 from weave.kube.node.record.registry import ClusterRecordStore
-from weave.kube.node.record.state_file import load_membership, save_membership
+from weave.kube.node.record.state_file import load_identity, load_membership, load_node_targets, save_node_targets
 from weave.kube.resource import NODES, PODS
 from weave.kube.watch import list_and_watch, retry_until_done
 from weave.logs import fields
@@ -44,8 +42,7 @@ from weave.system.reconciler import Reconciler
 log = logging.getLogger("weave.kube")
 
 RESEND_S = 60.0
-"""The targets are resent at this interval, because the router may have restarted between two readiness polls.
-They replace the router's whole list, including any peer of `weave connect`."""
+"""The router's targets are checked at this interval, because `weave forget` or `weave rmpeer` may remove a node's."""
 ALIVE_FILE = "agent-alive"
 """Each readiness poll rewrites this file, beside the ready file. The liveness probe checks the file's age."""
 
@@ -66,6 +63,8 @@ class Agent:
         self._is_router_ready = False
         self._is_ready_for_pods = False
         """Pods can start on this node."""
+        self._prepared_identity = ""
+        """The identity of the router that was last prepared for pods."""
         self._sent_peer_addresses: tuple[str, ...] | None = None
         self._peer_addresses_sent_at = 0.0
         self._peers: tuple[PeerNode, ...] = ()
@@ -157,8 +156,16 @@ class Agent:
             options.dns.cluster_name, options.node, self._client, self._rng, self._router, self._nodes
         ).run()
 
+    @property
+    def _api_denial(self) -> str:
+        return self._pods.denial or self._nodes.denial
+
     def _report_problems(self) -> dict[str, object]:
-        return {**self._cni_monitor.report(), "needPassword": self._further_addresses.nodes_needing_password}
+        return {
+            **self._cni_monitor.report(),
+            "needPassword": self._further_addresses.nodes_needing_password,
+            "denied": self._api_denial,
+        }
 
     def _nodes_changed(self, updates: Sequence[ObjectUpdate[NodeView]]) -> None:
         self._peer_address_reconciler.trigger()
@@ -180,13 +187,18 @@ class Agent:
     async def _reconcile_readiness(self) -> None:
         """Poll the router's readiness, and allow new pods on this node only while the router is ready."""
         write_file(self._options.ready_file.with_name(ALIVE_FILE), b"", 0o600)
+        was_router_ready = self._is_router_ready
         self._is_router_ready = await self._router.is_ready()
         if self._is_router_ready:
             self._peer_address_reconciler.trigger()  # the router joins the mesh even while pods cannot start
+            if not was_router_ready:
+                self._trigger_reclaim()  # pods cannot start while a former peer owns all addresses
             if self._sent_cordon is None:
                 self._cordon_reconciler.trigger()
             if self._is_ready_for_pods and (missing := find_missing_file(self._cni_paths)):
                 log.warning("a CNI file is missing or empty; reinstalling it", extra=fields(path=missing))
+                self._mark_not_ready()
+            if load_identity(self._options.state_dir) != self._prepared_identity:  # a reset between two polls
                 self._mark_not_ready()
             if not self._is_ready_for_pods:
                 await self._prepare_node_for_pods()
@@ -203,6 +215,7 @@ class Agent:
         self._readiness_reconciler.trigger_at(trio.current_time() + interval)
 
     async def _prepare_node_for_pods(self) -> None:
+        self._prepared_identity = load_identity(self._options.state_dir)
         await self._router.expose_host()
         if self._options.expects_npc and not await self._policy_client.has_loaded_rules():
             raise EnvironmentFailure(
@@ -224,13 +237,16 @@ class Agent:
             )
 
     async def _update_ready_file(self) -> None:
-        """Report the agent as ready, unless new pods would bypass weave."""
+        """Report the agent as ready, unless new pods would bypass weave, or would wait for the agent forever."""
         if name := await self._cni_monitor.check_config():
             remove_file(self._options.ready_file)
             raise EnvironmentFailure(
                 "new pods bypass weave and its network policies, or do not start, because the container runtime uses "
                 f"{name} in the node's CNI configuration directory; remove that file"
             )
+        if self._api_denial:
+            remove_file(self._options.ready_file)
+            raise EnvironmentFailure(self._api_denial)
         write_if_changed(self._options.ready_file, b"", 0o600)
 
     def _mark_not_ready(self) -> None:
@@ -265,7 +281,18 @@ class Agent:
         return targets
 
     async def _send_peer_addresses(self, targets: tuple[str, ...]) -> None:
-        await self._router.replace_peer_addresses(targets)
+        """Make the router dial the nodes at `targets`, and keep the targets that the operator has added."""
+        state_dir = self._options.state_dir
+        current = set((await self._router.status_report())["Router"]["Targets"])
+        managed = load_node_targets(state_dir)
+        if managed is None:  # weave 4.0.0 did not save them
+            managed = {address for node in self._nodes.snapshot().values() for address in node.all_addresses}
+        missing = set(targets) - current
+        if obsolete := (managed & current) - set(targets):
+            await self._router.remove_targets(obsolete)
+        save_node_targets(state_dir, (managed & set(targets)) | missing)
+        if missing:
+            await self._router.add_targets(missing)
         if targets != self._sent_peer_addresses:
             log.info("the router's peer address list changed", extra=fields(targets=",".join(targets) or "none"))
         self._sent_peer_addresses = targets
@@ -295,13 +322,14 @@ class Agent:
         The delay gives the router time to sync the IPAM ring.
         """
         self._reclaim_reconciler.trigger_at(trio.current_time() + limits.POLL_RECORD_S * self._rng.uniform(0.8, 1.2))
-        if not self._is_ready_for_pods or not self._nodes.is_synced:
+        if not self._is_router_ready or not self._nodes.is_synced:
             return
         incarnation = await self._router.peer_name_and_uid()
         if incarnation != self._router_peer_name_and_uid:
             self._router_peer_name_and_uid = incarnation
             self._running_since = trio.current_time()
         if trio.current_time() - self._running_since < limits.SETTLE_S:
+            self._reclaim_reconciler.trigger_at(self._running_since + limits.SETTLE_S)
             return
         saved = await trio.to_thread.run_sync(load_membership, self._options.state_dir)
         if saved is None or saved.peer_name != incarnation[0]:
@@ -310,21 +338,10 @@ class Agent:
                 f"{self._options.state_dir}; start the router with `weave-kube router`"
             )
         if self._reclaim_service is None or self._reclaim_service.saved_membership.peer_name != saved.peer_name:
-            self._reclaim_service = self._build_reclaim_service(saved)
+            store = ClusterRecordStore(self._client, self._options.namespace)
+            self._reclaim_service = IpRangeReclaimService(
+                self._options.node, saved, store, self._client, self._router, self._nodes.snapshot
+            )
         await self._reclaim_service.execute_next_step()
         if self._reclaim_service.should_requeue:
             self._trigger_reclaim()
-
-    def _build_reclaim_service(self, saved: SavedMembership) -> IpRangeReclaimService:
-        def remember(record_id: str) -> None:
-            save_membership(self._options.state_dir, replace(saved, record_id=record_id))
-
-        return IpRangeReclaimService(
-            self._options.node,
-            saved,
-            ClusterRecordStore(self._client, self._options.namespace),
-            self._client,
-            self._router,
-            lambda: self._nodes.snapshot().keys(),
-            remember,
-        )

@@ -4,7 +4,7 @@ A request raises `Refused` if the router rejects it, and `Unreachable` if the ro
 are subclasses of `LocalError`.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, cast
 import trio
 
 from weave.api.client import Client, Refused, Unreachable, decode_json
+from weave.kube.node.record.reclaim import MeshView
 from weave.kube.resource import as_list, as_mapping
 
 if TYPE_CHECKING:
@@ -125,13 +126,23 @@ class RouterClient(_UnixSocketClient):
         router = (await self.status_report())["Router"]
         return router["Name"], router["UID"]
 
-    async def reachable_peers(self) -> frozenset[str]:
-        """Return the peers that the router can reach."""
-        return frozenset(peer["Name"] for peer in (await self.status_report())["Router"]["Peers"] if peer["Reachable"])
+    async def mesh_view(self) -> MeshView:
+        """Return the peers that the router reaches, and the owners in its IPAM rings."""
+        report = await self.status_report()
+        rings = [ring for ring in (report["IPAM"], report["IPAM6"]) if ring is not None]
+        return MeshView(
+            reachable={peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]},
+            ring_owners={owner["Peer"]: owner["Nickname"] for ring in rings for owner in ring["Owners"]},
+            admits_only_nodes=report["Router"].get("MembersOnly", False),
+        )
 
-    async def replace_peer_addresses(self, targets: Sequence[str]) -> None:
-        """Replace the list of peer addresses that the router connects to."""
-        await self._request_or_raise("POST", "connect", body={"peer": list(targets), "replace": True})
+    async def add_targets(self, targets: Set[str]) -> None:
+        """Make the router dial these peer addresses too."""
+        await self._request_or_raise("POST", "connect", body={"peer": sorted(targets), "replace": False})
+
+    async def remove_targets(self, targets: Set[str]) -> None:
+        """Make the router stop dialling these peer addresses."""
+        await self._request_or_raise("POST", "forget", body={"peer": sorted(targets)})
 
     async def expose_host(self) -> None:
         """Give the host an address on the pod network, and masquerade the pods' outbound traffic."""

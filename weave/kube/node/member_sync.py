@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from weave.api.members import MAX_NODE_ADDRESSES, Member, decode_members, encode_members
+from weave.api.members import MAX_NODE_ADDRESSES, MEMBERS_FILE, Member, decode_members, encode_members
 from weave.errors import RemoteError
 from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
@@ -20,7 +20,7 @@ from weave.kube.informer import Informer
 from weave.kube.node.files import read_file, write_if_changed
 from weave.kube.node.nodes import IDENTITY_ANNOTATION, NodeView
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.record.state_file import MEMBERS_FILE, load_identity
+from weave.kube.node.record.state_file import load_identity
 from weave.kube.resource import NODES
 from weave.model.names import PeerName, is_peer_name
 from weave.system.reconciler import Reconciler

@@ -11,16 +11,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from weave import __version__
-from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS
+from weave.api.members import MEMBERS_FILE
+from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, DEFAULT_STATE_DIR, LOG_LEVELS
 from weave.errors import LocalError
 from weave.kube.loadbalancers.pool_config import PoolConfig, pool_config_from_environment
 from weave.kube.node.cni import reference_plugins
-from weave.kube.node.record.state_file import MEMBERS_FILE
 from weave.kube.resource import as_text
 from weave.model.addresses import IPNetwork, parse_address, parse_network
 
 DEFAULT_RANGE = "10.32.0.0/12"
-DEFAULT_STATE_DIR = "/var/lib/weave"
 DEFAULT_NAMESPACE = "kube-system"
 DEFAULT_READY_FILE = "/run/weave/agent-ready"
 DEFAULT_ACCEPT_FILE = "/etc/weave/secret/accept"

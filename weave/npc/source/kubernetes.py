@@ -1,8 +1,8 @@
 """Read policies and pods from the Kubernetes API server.
 
 Each kind has its own watch, and the source is synced once all watches are. A kind that is not installed counts as
-empty. While the API server is unreachable, the last known objects stay valid. Errors in a policy are reported as events
-on the policy.
+empty. While the API server is unreachable, the last known objects stay valid. So they do while it denies a watch, but
+the controller is then not ready. Errors in a policy are reported as events on the policy.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -66,6 +66,8 @@ class WatchHealthTracker:
     unsynced_kinds: set[str]
     """The kinds that are not synced yet."""
     errors: dict[str, str] = field(default_factory=dict)
+    denials: dict[str, str] = field(default_factory=dict)
+    """The error of each kind whose watch the API server denies."""
     missing_kind_messages: dict[str, str] = field(default_factory=dict)
     """A status message for each kind that is not installed."""
     forbidden_or_missing_kinds: set[ApiResource] = field(default_factory=set)
@@ -90,6 +92,7 @@ class WatchHealthTracker:
                 _set_or_clear_kind_message(
                     self.errors, kind, f"{kind.plural}: {change.message}", applies=not change.is_healthy
                 )
+                _set_or_clear_kind_message(self.denials, kind, change.message, applies=change.is_denied)
                 _set_or_clear_kind_message(
                     self.missing_kind_messages,
                     kind,
@@ -111,6 +114,7 @@ class WatchHealthTracker:
             not self.errors,
             "; ".join(messages),
             can_list_services=self.forbidden_or_missing_kinds.isdisjoint(SERVICE_KINDS),
+            denial=min(self.denials.values(), default=""),
         )
 
 

@@ -66,6 +66,8 @@ class SourceHealth:
     """The files and objects that cannot be parsed, with the reasons."""
     can_list_services: bool = True
     """False if the source cannot list services or their endpoints."""
+    denial: str = field(default="", kw_only=True)
+    """The error with which the API server denies a watch. The source then misses changes that pods depend on."""
     held_removals: Sequence[ObjectKey] = ()
     """The objects that are still enforced, although no policy file defines them."""
     skipped_paths: Sequence[str] = ()

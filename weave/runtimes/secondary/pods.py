@@ -121,7 +121,8 @@ class PodNetworkSelectionStore:
         The update's keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports
         every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`. Every
         update has `overridingConfig` and `unattached`: the CNI configuration and the pods that bypass weave.
-        `needPassword` lists the unconnected nodes whose public addresses the agent withholds.
+        `needPassword` lists the unconnected nodes whose public addresses the agent withholds. `denied` is the error
+        with which the API server denies the agent.
         """
         top = decode_cni_config(data)
         self._agent_findings = [*_read_agent_findings(top)]
@@ -231,6 +232,8 @@ def _read_agent_findings(update: JsonFields) -> Iterator[Finding]:
         yield codes.CNI_CONFIG_OVERRIDDEN.finding(THIS_HOST, file=name)
     if nodes := update.get_strings("needPassword"):
         yield codes.NODE_NEEDS_PASSWORD.finding(THIS_HOST, nodes=", ".join(nodes))
+    if error := update.get_string("denied"):
+        yield codes.AGENT_DENIED.finding(THIS_HOST, error=error)
     if pods := update.get_strings("unattached"):
         others = f" and {len(pods) - MAX_NAMED_PODS} more" if len(pods) > MAX_NAMED_PODS else ""
         yield codes.PODS_NOT_ATTACHED.finding(THIS_HOST, pods=", ".join(pods[:MAX_NAMED_PODS]) + others)

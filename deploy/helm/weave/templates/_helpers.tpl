@@ -62,7 +62,7 @@ seLinuxOptions: {type: spc_t}
 privileged: true
 readOnlyRootFilesystem: true
 {{- else -}}
-{{ include "weave.confined" (list "NET_ADMIN" "NET_RAW" "NET_BIND_SERVICE" "SYS_ADMIN" "SYS_PTRACE" "SYS_CHROOT" "SYS_NICE" "DAC_OVERRIDE") }}
+{{ include "weave.confined" (list "NET_ADMIN" "NET_RAW" "NET_BIND_SERVICE" "SYS_ADMIN" "SYS_PTRACE" "SYS_CHROOT" "SYS_NICE" "DAC_OVERRIDE" "KILL") }}
 {{- if include "weave.hasAppArmorField" . }}
 appArmorProfile: {type: Unconfined}
 {{- end }}

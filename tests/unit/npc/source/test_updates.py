@@ -255,6 +255,15 @@ def test_a_forbidden_kind_blocks_the_sync() -> None:
     ]
 
 
+def test_a_denial_lasts_until_the_watch_recovers() -> None:
+    progress = WatchHealthTracker(set())
+    denied = reflector.WatchHealth(is_healthy=False, message="401", is_denied=True)
+    assert progress.to_source_changes(resource.PODS, [denied]) == [SourceHealth(False, "pods: 401", denial="401")]
+    assert progress.to_source_changes(resource.PODS, [reflector.WatchHealth(is_healthy=False, message="refused")]) == [
+        SourceHealth(False, "pods: refused")
+    ]
+
+
 def test_missing_crd_is_reported_but_healthy() -> None:
     progress = WatchHealthTracker(set())
     absent = reflector.WatchHealth(

@@ -1,8 +1,8 @@
 """Decide how a node joins the cluster, before its router starts. No I/O.
 
-Two things must never happen: a second IPAM ring, and a router that allocates addresses which other peers took over
-while its node was down. The cluster record and the membership saved on the node's disk prevent both. `decide_join_step`
-returns one step; the caller executes the step, and then calls `decide_join_step` again.
+Three things must never happen: a second IPAM ring, two nodes with one identity, and a router that allocates addresses
+which other peers took over while its node was down. The cluster record and the membership saved on the node's disk
+prevent all three. `decide_join_step` returns one step; the caller executes the step, and then calls it again.
 """
 
 from collections.abc import Set
@@ -26,6 +26,12 @@ class SavedMembership:
     ipam_range: str
     record_id: str
     """The id of the cluster record that this node last joined."""
+    node: str = ""
+    """The node on which the router's identity was created; empty if weave 4.0.0 wrote the file."""
+
+    def is_copied_to(self, node: str) -> bool:
+        """Return whether the state is known to come from the disk of another node than `node`."""
+        return self.node not in ("", node)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +57,8 @@ class JoinInputs:
     """The error that makes the options unusable for a new cluster. An existing cluster keeps running with them."""
     first_start_error: str = ""
     """The error with which this node's router would refuse its first start."""
+    is_identity_published: bool = False
+    """This node's annotation names the local peer, so the peer has run on this node before."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +121,10 @@ def decide_join_step(now: JoinInputs) -> Verdict:
     reason = _unusable_state_reason(now, record)
     if reason:
         return ResetRouterState(reason)
-    if not now.is_local_peer_registered:
+    claim = record.leaving_members.get(now.local_peer)
+    if claim is not None and claim.takeover_peer and now.seconds_since_start < limits.LEASE_S:
+        return RetryJoin(f"waiting up to {limits.LEASE_S:g} s for a takeover of this node's addresses to end")
+    if not now.is_local_peer_registered or now.local_peer not in record.members:
         return WriteClusterRecord(add_member(record, now.local_peer, now.node), adds_local_peer=True)
     if record.ipam_seed_peers:
         return StartRouter(record.ipam_seed_peers)
@@ -129,6 +140,8 @@ def _join_step_without_record(now: JoinInputs, record: ClusterMembershipRecord |
         base = create_record(now.new_record_id, now.ipam_range, now.saved_membership.ipam_seed_peers)
         if record is not None:  # other nodes created a new record, but it has no seed, so no router uses it yet
             base = replace(record, ipam_seed_peers=now.saved_membership.ipam_seed_peers)
+        if now.saved_membership.is_copied_to(now.node):  # the seed is valid, but the identity is not this node's
+            return WriteClusterRecord(base, adds_local_peer=False)
         return WriteClusterRecord(add_member(base, now.local_peer, now.node), adds_local_peer=True)
     if now.other_ready_nodes:
         return RetryJoin(
@@ -142,13 +155,15 @@ def _join_step_without_record(now: JoinInputs, record: ClusterMembershipRecord |
 
 def _unusable_state_reason(now: JoinInputs, record: ClusterMembershipRecord) -> str:
     """Return the reason to discard the router state on this node's disk; empty if the state is usable."""
-    if now.saved_membership.ipam_seed_peers and record.ipam_seed_peers != now.saved_membership.ipam_seed_peers:
+    saved, member = now.saved_membership, record.members.get(now.local_peer)
+    if saved.ipam_seed_peers and record.ipam_seed_peers != saved.ipam_seed_peers:
         return "the cluster's IPAM ring differs from the ring on this node's disk"
-    is_member = now.local_peer in record.members
-    if now.saved_membership.ipam_seed_peers and not is_member and record.record_id == now.saved_membership.record_id:
+    original_node = saved.node or (now.node if member is None or now.is_identity_published else member.node)
+    if original_node != now.node:
+        return f"the state on this node's disk is a copy from the node {original_node}"
+    if now.local_peer in record.tombstones:
         return "this node was removed from the cluster, and other nodes took over its addresses"
-    if now.local_peer in record.leaving_members or (
-        not now.saved_membership.ipam_seed_peers and now.local_peer in record.ipam_seed_peers and not is_member
-    ):
+    # At its first start, a peer of the seed allocates from its initial share without syncing the ring.
+    if not saved.ipam_seed_peers and now.local_peer in record.ipam_seed_peers and member is None:
         return "this peer was removed from the cluster before it started"
     return ""

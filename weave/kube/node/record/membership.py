@@ -5,7 +5,10 @@ concurrently, one of them gets a conflict and reads the record again.
 
     admit    adds a peer as a member
     claim    marks the peer of a deleted node as leaving
-    finish   removes the peer after the takeover of its IP ranges
+    finish   replaces the peer with a tombstone, after the takeover of its IP ranges
+
+The record can be lost, or restored from an older backup. So the absence of a peer proves nothing. A tombstone does,
+because it is written only after the IPAM ring has recorded the takeover.
 
 `finalize_ipam_seed` runs once and fixes the IPAM seed: the peers that share the initial allocation. Every router
 derives the same allocation from those peers, so there is only one ring, in whatever order nodes join or fail.
@@ -24,6 +27,10 @@ MAX_RECORD_CHARS = 900_000
 """The size limit of the cluster record; a ConfigMap is limited to 1 MiB."""
 MAX_PEERS = 10_000
 MAX_NAME = 253
+UNKNOWN_NODE = "-"
+"""The node of a leaving peer that only the ring knows. No Node can have this name."""
+MAX_TOMBSTONES = 1024
+"""Older tombstones are dropped. A peer that returns without a tombstone learns of the takeover from the ring."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +58,14 @@ class ClusterMembershipRecord:
     """The cluster record: the membership state that all agents share in a ConfigMap."""
 
     record_id: str
-    """A random id. A restored record has a new id, because it has no history of removed peers."""
+    """A random id, which changes if the nodes recreate a lost record. Only weave 4.0.0 compares it."""
     ipam_range: str
     ipam_seed_peers: tuple[str, ...]
     """The peers of the initial allocation; empty until it is sealed."""
     members: Mapping[str, ClusterMember]
     leaving_members: Mapping[str, LeavingMember]
+    tombstones: tuple[str, ...] = ()
+    """The peers whose IP ranges were taken over, oldest first."""
 
 
 def create_record(record_id: str, range_: str, seed: tuple[str, ...] = ()) -> ClusterMembershipRecord:
@@ -65,12 +74,12 @@ def create_record(record_id: str, range_: str, seed: tuple[str, ...] = ()) -> Cl
 
 
 def add_member(record: ClusterMembershipRecord, peer: str, node: str) -> ClusterMembershipRecord:
-    """Return the membership record with a new peer added. An earlier peer of the same node is marked as leaving."""
+    """Return the membership record with a peer as a member. An earlier peer of the same node is marked as leaving."""
     before = record.members.get(peer)
     replaced = {other: member for other, member in record.members.items() if member.node == node and other != peer}
     members = {other: member for other, member in record.members.items() if other not in replaced}
     members[peer] = ClusterMember(node, 1 if before is None else before.start_count + 1)
-    leaving = {**record.leaving_members, **{other: LeavingMember(node, "", 0) for other in replaced}}
+    leaving = _without(record.leaving_members, peer) | {other: LeavingMember(node, "", 0) for other in replaced}
     return replace(record, members=members, leaving_members=leaving)
 
 
@@ -86,19 +95,28 @@ def claim_member_takeover(record: ClusterMembershipRecord, peer: str, claimant: 
     member = record.members.get(peer)
     leaving = record.leaving_members.get(peer)
     known = member or leaving
-    node = "" if known is None else known.node
+    node = UNKNOWN_NODE if known is None else known.node
     term = 1 if leaving is None else leaving.claim_term + 1
-    members = {other: other_member for other, other_member in record.members.items() if other != peer}
     return replace(
-        record, members=members, leaving_members={**record.leaving_members, peer: LeavingMember(node, claimant, term)}
+        record,
+        members=_without(record.members, peer),
+        leaving_members={**record.leaving_members, peer: LeavingMember(node, claimant, term)},
     )
 
 
-def remove_leaving_member(record: ClusterMembershipRecord, peer: str) -> ClusterMembershipRecord:
-    """Return the membership record with a leaving peer removed, after the takeover of that peer's addresses."""
+def finish_takeover(record: ClusterMembershipRecord, peer: str) -> ClusterMembershipRecord:
+    """Return the membership record with a tombstone in the place of a peer whose addresses were taken over."""
+    tombstones = (*(other for other in record.tombstones if other != peer), peer)
     return replace(
-        record, leaving_members={other: leaving for other, leaving in record.leaving_members.items() if other != peer}
+        record,
+        members=_without(record.members, peer),
+        leaving_members=_without(record.leaving_members, peer),
+        tombstones=tombstones[-MAX_TOMBSTONES:],
     )
+
+
+def _without[T](by_peer: Mapping[str, T], peer: str) -> dict[str, T]:
+    return {other: value for other, value in by_peer.items() if other != peer}
 
 
 # --- as text ---------------------------------------------------------------------------------------------------------
@@ -117,6 +135,7 @@ _RECORD = Record(
     ipam_seed_peers=Key("seed", list_of(_NAME, limits.MAX_SEED)),
     members=Key("members", map_of(_MEMBER, keys=_NAME, max_len=MAX_PEERS).convert(dict, sort_map)),
     leaving_members=Key("leaving", map_of(_LEAVING, keys=_NAME, max_len=MAX_PEERS).convert(dict, sort_map)),
+    tombstones=Key("removed", list_of(_NAME, MAX_TOMBSTONES), omits_default=True),
 )
 
 

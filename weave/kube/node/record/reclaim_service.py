@@ -1,7 +1,8 @@
 """Reclaim the IP ranges of deleted nodes: execute `IpRangeReclaimer`'s steps on the API server and local router."""
 
 import logging
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence
+from functools import reduce
 from secrets import token_hex
 from typing import assert_never
 
@@ -12,13 +13,14 @@ from weave.errors import EnvironmentFailure
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.node.clients import RouterClient
+from weave.kube.node.nodes import NodeView
 from weave.kube.node.record.join import SavedMembership
 from weave.kube.node.record.membership import (
     ClusterMembershipRecord,
     add_member,
     claim_member_takeover,
     create_record,
-    remove_leaving_member,
+    finish_takeover,
 )
 from weave.kube.node.record.reclaim import (
     ClaimPeerRanges,
@@ -27,6 +29,7 @@ from weave.kube.node.record.reclaim import (
     RejoinCluster,
     TakeOverPeerRanges,
     WaitForClusterChange,
+    WriteTombstones,
 )
 from weave.kube.node.record.registry import ClusterRecordStore, VersionedMembershipRecord
 from weave.kube.resource import NODES
@@ -45,14 +48,9 @@ class IpRangeReclaimService:
         registry: ClusterRecordStore,
         client: KubeClient,
         router: RouterClient,
-        nodes: Callable[[], Set[str]],
-        save_record_id: Callable[[str], None],
+        nodes: Callable[[], Mapping[str, NodeView]],
     ) -> None:
-        """Create the service that reclaims IP ranges for this node's agent.
-
-        `nodes` returns the cluster's node names. `save_record_id` saves the ID of the cluster record that this node has
-        joined.
-        """
+        """Create the service that reclaims IP ranges for this node's agent. `nodes` returns the cluster's nodes."""
         self.should_requeue = False
         """Another step may be due immediately."""
         self._local_node_name = node
@@ -60,10 +58,9 @@ class IpRangeReclaimService:
         self._record_store = registry
         self._client = client
         self._router = router
-        self._get_node_names = nodes
-        self._save_record_id = save_record_id
-        self._reclaimer = IpRangeReclaimer(saved.peer_name, saved.record_id)
-        self._peers_logged_as_reachable: frozenset[str] = frozenset()
+        self._get_nodes = nodes
+        self._reclaimer = IpRangeReclaimer(saved.peer_name, node)
+        self._logged_wait_reason = ""
 
     async def execute_next_step(self) -> None:
         """Read the cluster record and execute the next reclaim step."""
@@ -74,33 +71,28 @@ class IpRangeReclaimService:
                 await self._recreate_cluster_record(stored)
                 return
             self._require_same_ipam_seed(stored.record)
-            nodes = self._get_node_names() | {self._local_node_name}
-            reachable = await self._still_reachable_peers(self._reclaimer.peers_of_deleted_nodes(stored.record, nodes))
-            step = self._reclaimer.next_step(stored.record, nodes, reachable, trio.current_time())
+            mesh = await self._router.mesh_view()
+            step = self._reclaimer.next_step(stored.record, self._get_nodes(), mesh, trio.current_time())
         match step:
             case ClaimPeerRanges(peer, deleted_node):
                 await self._claim_peer_ranges(stored, peer, deleted_node)
             case TakeOverPeerRanges(peer):
                 await self._take_over_ranges(peer)
+            case WriteTombstones(peers):
+                await self._write_tombstones(stored, peers)
             case RejoinCluster():
                 await self._rejoin_cluster(stored, stored.record)
             case LocalPeerRemoved():
                 await self._stop_removed_router()
-            case WaitForClusterChange():
-                return
+            case WaitForClusterChange(reason):
+                self._log_wait_reason(reason)
             case _:
                 assert_never(step)
 
-    async def _still_reachable_peers(self, deleted: Mapping[str, str]) -> frozenset[str]:
-        """Return the peers that the router still reaches although their Nodes are deleted. Log each peer once."""
-        reachable = frozenset(deleted) & await self._router.reachable_peers() if deleted else frozenset()
-        for peer in sorted(reachable - self._peers_logged_as_reachable):
-            log.info(
-                "a deleted node is still reachable; not reclaiming its IP ranges until it is down",
-                extra=fields(peer=peer, node=deleted[peer]),
-            )
-        self._peers_logged_as_reachable = reachable
-        return reachable
+    def _log_wait_reason(self, reason: str) -> None:
+        if reason and reason != self._logged_wait_reason:
+            log.warning("cannot reclaim addresses yet", extra=fields(reason=reason))
+        self._logged_wait_reason = reason
 
     def _require_same_ipam_seed(self, record: ClusterMembershipRecord) -> None:
         if record.ipam_seed_peers != self.saved_membership.ipam_seed_peers:
@@ -121,7 +113,7 @@ class IpRangeReclaimService:
                 claim_member_takeover(stored.record, peer, self.saved_membership.peer_name), stored.version
             ):
                 self._reclaimer.record_own_takeover_claim(peer, requested_at)
-                log.info("taking over the addresses of a deleted node", extra=fields(peer=peer, node=deleted_node))
+                log.info("taking over the addresses of a former peer", extra=fields(peer=peer, node=deleted_node))
 
     async def _is_node_deleted(self, node: str) -> bool:
         """Confirm with the API server that a node is deleted, because the cache may lack a recreated node."""
@@ -131,17 +123,16 @@ class IpRangeReclaimService:
         try:
             await self._router.take_over_ranges(peer)
         except Refused as exc:
-            self._reclaimer.postpone_takeover(peer, trio.current_time())
             raise EnvironmentFailure(f"cannot take over the addresses of {peer} yet: {exc}") from exc
         log.info("took over the addresses of a peer", extra=fields(peer=peer))
         self.should_requeue = True
-        while True:
-            with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                stored = await self._record_store.read()
-                if stored.record is None or peer not in stored.record.leaving_members:
-                    return
-                if await self._record_store.write(remove_leaving_member(stored.record, peer), stored.version):
-                    return
+        self._reclaimer.record_own_takeover(peer)
+
+    async def _write_tombstones(self, stored: VersionedMembershipRecord, peers: Sequence[str]) -> None:
+        assert stored.record is not None
+        self.should_requeue = True
+        with trio.fail_after(limits.REQUEST_DEADLINE_S):
+            await self._record_store.write(reduce(finish_takeover, peers, stored.record), stored.version)
 
     async def _recreate_cluster_record(self, stored: VersionedMembershipRecord) -> None:
         """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
@@ -154,11 +145,10 @@ class IpRangeReclaimService:
 
     async def _rejoin_cluster(self, stored: VersionedMembershipRecord, record: ClusterMembershipRecord) -> None:
         self.should_requeue = True
-        if await self._record_store.write(
-            add_member(record, self.saved_membership.peer_name, self._local_node_name), stored.version
-        ):
-            await trio.to_thread.run_sync(self._save_record_id, record.record_id)
-            self._reclaimer = IpRangeReclaimer(self.saved_membership.peer_name, record.record_id)
+        peer = self.saved_membership.peer_name
+        with trio.fail_after(limits.REQUEST_DEADLINE_S):
+            if await self._record_store.write(add_member(record, peer, self._local_node_name), stored.version):
+                log.warning("the cluster record did not list this node; added it again", extra=fields(peer=peer))
 
     async def _stop_removed_router(self) -> None:
         """Stop the router, because other peers took over its IP ranges. The router restarts as a new peer."""

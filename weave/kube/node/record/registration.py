@@ -120,6 +120,7 @@ class NodeRegistration:
                 secrets.token_hex(8),
                 self._options.pod_range_conflict_error or describe_node_ip_in_range(nodes, self._options.pod_ranges),
                 self._first_start_error,
+                is_identity_published=me in nodes and nodes[me].identity.startswith(self._peer_name),
             )
         )
 
@@ -141,7 +142,10 @@ class NodeRegistration:
                 save_members(state_dir, list_members(nodes, load_members(state_dir)))
                 await publish_identity(self._client, state_dir, nodes.get(self._options.node))
                 save_membership(
-                    state_dir, SavedMembership(self._peer_name, seed, self._options.ipam_range, stored.record.record_id)
+                    state_dir,
+                    SavedMembership(
+                        self._peer_name, seed, self._options.ipam_range, stored.record.record_id, self._options.node
+                    ),
                 )
                 log.info(
                     "node registered; starting the router", extra=fields(peer=self._peer_name, seed=",".join(seed))
@@ -164,7 +168,7 @@ class NodeRegistration:
         log.warning(
             "deleting the state of this node; it joins as a new peer", extra=fields(peer=self._peer_name, reason=reason)
         )
-        await wipe_router(self._options)
+        await wipe_router(self._options, restarts_pods=True)
         self._stored_membership = _saved_membership(self._options)
         self._first_start_error = await self._check_first_start()
         self._peer_name = await self._ensure_peer_name()
@@ -213,6 +217,7 @@ class NodeRegistration:
         """Return the saved IPAM seed, so that an existing member can start while the API server is unreachable."""
         if (
             not self._stored_membership.ipam_seed_peers
+            or self._stored_membership.is_copied_to(self._options.node)
             or trio.current_time() - self._started_at < limits.OFFLINE_START_S
         ):
             return ()
@@ -242,15 +247,14 @@ def _saved_membership(options: NodeOptions) -> SavedMembership:
                 f"{options.state_dir} holds the state of a router that was not started by weave-kube; "
                 "run `weave reset` on this node, or remove the directory, to let it join this cluster"
             )
-        return SavedMembership("", (), options.ipam_range, "")
+        return SavedMembership("", (), options.ipam_range, "", options.node)
     return saved
 
 
-async def wipe_router(options: NodeOptions) -> None:
+async def wipe_router(options: NodeOptions, *, restarts_pods: bool = False) -> None:
     """Remove the router's kernel state, its state file and the saved membership."""
-    await run_python_module(
-        ["weave.router", "--wipe", "--state-dir", str(options.state_dir), *options.device_cleanup_arguments]
-    )
+    arguments = [*options.device_cleanup_arguments, *(["--expect-agent"] if restarts_pods else [])]
+    await run_python_module(["weave.router", "--wipe", "--state-dir", str(options.state_dir), *arguments])
     delete_membership(options.state_dir)
 
 

@@ -1,15 +1,17 @@
 """Save and load the node's cluster membership, in a file next to the router's state."""
 
 import json
+from collections.abc import Iterable
 from pathlib import Path
 
+from weave.api.members import MEMBERS_FILE
 from weave.errors import EnvironmentFailure
 from weave.kube.node.files import read_file, remove_file, write_file, write_if_changed
 from weave.kube.node.record.join import SavedMembership
 
 FILE = "kubernetes.json"
 IDENTITY_FILE = "public-identity"
-MEMBERS_FILE = "members.json"
+TARGETS_FILE = "node-targets"
 DATABASE = "weave.db"
 FORMAT = 1
 
@@ -35,13 +37,14 @@ def decode_membership(content: bytes) -> SavedMembership:
         if document["format"] != FORMAT:
             raise ValueError(f"membership file format {document['format']!r} is not supported")
         peer, seed, range_, record_id = (document[name] for name in ("peer", "seed", "range", "birth"))
+        node = document.get("node", "")
     except (KeyError, TypeError, RecursionError) as exc:
         raise ValueError("a field of the saved membership is missing") from exc
-    if not all(isinstance(value, str) for value in (peer, range_, record_id)) or not isinstance(seed, list):
+    if not all(isinstance(value, str) for value in (peer, range_, record_id, node)) or not isinstance(seed, list):
         raise ValueError("a field of the saved membership has the wrong type")
     if not all(isinstance(name, str) for name in seed):
         raise ValueError("the saved IPAM seed is invalid")
-    return SavedMembership(peer, tuple(seed), range_, record_id)
+    return SavedMembership(peer, tuple(seed), range_, record_id, node)
 
 
 def save_membership(state_dir: Path, saved: SavedMembership) -> None:
@@ -52,13 +55,14 @@ def save_membership(state_dir: Path, saved: SavedMembership) -> None:
         "seed": list(saved.ipam_seed_peers),
         "range": saved.ipam_range,
         "birth": saved.record_id,
+        "node": saved.node,
     }
     write_file(state_dir / FILE, json.dumps(document).encode(), 0o600)
 
 
 def delete_membership(state_dir: Path) -> None:
     """Delete the files in which this node saves its cluster membership."""
-    for name in (IDENTITY_FILE, MEMBERS_FILE, FILE):
+    for name in (IDENTITY_FILE, MEMBERS_FILE, TARGETS_FILE, FILE):
         remove_file(state_dir / name)
 
 
@@ -70,6 +74,17 @@ def save_identity(state_dir: Path, identity: str) -> None:
 def load_identity(state_dir: Path) -> str:
     """Return the router's peer name and public key; empty before the first registration."""
     return (read_file(state_dir / IDENTITY_FILE) or b"").decode(errors="replace")
+
+
+def save_node_targets(state_dir: Path, targets: Iterable[str]) -> None:
+    """Save which of the router's targets the agent has added, as opposed to the operator."""
+    write_if_changed(state_dir / TARGETS_FILE, "\n".join(sorted(targets)).encode(), 0o600)
+
+
+def load_node_targets(state_dir: Path) -> set[str] | None:
+    """Return the targets that the agent has added; None if it has never saved them."""
+    content = read_file(state_dir / TARGETS_FILE)
+    return None if content is None else set(content.decode(errors="replace").split())
 
 
 def has_router_state(state_dir: Path) -> bool:

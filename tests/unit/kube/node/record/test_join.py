@@ -16,7 +16,13 @@ from weave.kube.node.record.join import (
     WriteClusterRecord,
     decide_join_step,
 )
-from weave.kube.node.record.membership import add_member, claim_member_takeover, create_record, finalize_ipam_seed
+from weave.kube.node.record.membership import (
+    add_member,
+    claim_member_takeover,
+    create_record,
+    finalize_ipam_seed,
+    finish_takeover,
+)
 
 RANGE = "10.32.0.0/12"
 FRESH = SavedMembership("", (), RANGE, "")
@@ -46,7 +52,7 @@ def situation(**changes):
 
 
 def saved_member(record):
-    return SavedMembership("p", record.ipam_seed_peers, RANGE, record.record_id)
+    return SavedMembership("p", record.ipam_seed_peers, RANGE, record.record_id, "np")
 
 
 def test_first_node_creates_and_seals_the_record_then_starts():
@@ -98,12 +104,52 @@ def test_restart_is_entered_before_the_router_starts():
     )
 
 
-def test_node_that_was_removed_steps_back():
+def test_node_whose_addresses_were_taken_over_is_reset():
     record = record_of("p", "q")
-    for gone in (claim_member_takeover(record, "p", "q"), replace(record, members={})):
-        assert isinstance(
-            decide_join_step(situation(membership_record=gone, saved_membership=saved_member(record))), ResetRouterState
-        )
+    inputs = situation(membership_record=finish_takeover(record, "p"), saved_membership=saved_member(record))
+    assert isinstance(decide_join_step(inputs), ResetRouterState)
+
+
+@pytest.mark.parametrize(
+    "older",
+    [
+        pytest.param(replace(record_of("p", "q"), members={}), id="absent"),
+        pytest.param(add_member(record_of("p", "q"), "other", "np"), id="replaced"),
+        pytest.param(add_member(record_of("p", "q"), "p", "clone"), id="moved by a clone of 4.0.0"),
+    ],
+)
+def test_node_without_a_tombstone_adds_itself_again(older):
+    step = decide_join_step(situation(membership_record=older, saved_membership=saved_member(older)))
+    assert step.record.members["p"].node == "np"
+    assert "p" not in step.record.leaving_members
+
+
+def test_claimed_node_waits_until_the_claim_expires():
+    record = claim_member_takeover(record_of("p", "q"), "p", "q")
+    inputs = situation(membership_record=record, saved_membership=saved_member(record))
+    assert isinstance(decide_join_step(inputs), RetryJoin)
+    assert "p" in decide_join_step(replace(inputs, seconds_since_start=limits.LEASE_S)).record.members
+
+
+@pytest.mark.parametrize("saved_node", ["np", ""], ids=["current file", "file of 4.0.0"])
+def test_clone_takes_a_new_identity(saved_node):
+    record = record_of("p", "q")
+    saved = replace(saved_member(record), node=saved_node)
+    step = decide_join_step(situation(node="clone", membership_record=record, saved_membership=saved))
+    assert step == ResetRouterState("the state on this node's disk is a copy from the node np")
+
+
+def test_original_with_a_file_of_4_0_0_keeps_the_identity_that_a_clone_has_moved():
+    record = add_member(record_of("p", "q"), "p", "clone")
+    saved = replace(saved_member(record), node="")
+    step = decide_join_step(situation(membership_record=record, saved_membership=saved, is_identity_published=True))
+    assert step.record.members["p"].node == "np"
+
+
+def test_clone_restores_the_seed_of_a_lost_record_but_no_member():
+    old = record_of("p", "q")
+    restored = decide_join_step(situation(node="clone", saved_membership=saved_member(old))).record
+    assert (restored.ipam_seed_peers, restored.members) == (old.ipam_seed_peers, {})
 
 
 def test_node_that_was_removed_while_it_started_steps_back():

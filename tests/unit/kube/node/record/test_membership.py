@@ -3,6 +3,7 @@ import pytest
 from weave.errors import RemoteError
 from weave.kube import limits
 from weave.kube.node.record.membership import (
+    MAX_TOMBSTONES,
     ClusterMember,
     LeavingMember,
     add_member,
@@ -11,7 +12,7 @@ from weave.kube.node.record.membership import (
     decode_record,
     encode_record,
     finalize_ipam_seed,
-    remove_leaving_member,
+    finish_takeover,
 )
 
 ALL = {"n1", "n2", "n3"}
@@ -53,11 +54,24 @@ def test_division_is_bounded():
     assert len(finalize_ipam_seed(record, nodes).ipam_seed_peers) == limits.MAX_SEED
 
 
-def test_claimed_peer_is_no_member_and_finished_one_is_forgotten():
+def test_claimed_peer_is_no_member_and_finished_one_has_a_tombstone():
     record = claim_member_takeover(three(), "p3", "p1")
     assert "p3" not in record.members
     assert claim_member_takeover(record, "p3", "p2").leaving_members["p3"] == LeavingMember("n3", "p2", 2)
-    assert remove_leaving_member(record, "p3").leaving_members == {}
+    assert finish_takeover(record, "p3").leaving_members == {}
+    assert decode_record(encode_record(finish_takeover(record, "p3"))).tombstones == ("p3",)
+
+
+def test_only_the_latest_tombstones_are_kept():
+    record = three()
+    for number in range(MAX_TOMBSTONES + 1):
+        record = finish_takeover(record, f"gone{number}")
+    assert decode_record(encode_record(record)).tombstones == tuple(f"gone{n}" for n in range(1, MAX_TOMBSTONES + 1))
+
+
+def test_claim_of_an_orphan_can_be_read():
+    record = claim_member_takeover(three(), "orphan", "p1")
+    assert decode_record(encode_record(record)) == record
 
 
 SOUND = encode_record(three())

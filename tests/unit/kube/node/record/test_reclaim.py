@@ -1,24 +1,29 @@
 """Who takes over what deleted nodes had: agents that crash, pause and race, on one record."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
 
 from weave.kube import limits
+from weave.kube.node.nodes import NodeView
 from weave.kube.node.record.membership import (
+    MAX_TOMBSTONES,
     add_member,
     claim_member_takeover,
     create_record,
     finalize_ipam_seed,
-    remove_leaving_member,
+    finish_takeover,
 )
 from weave.kube.node.record.reclaim import (
     ClaimPeerRanges,
     IpRangeReclaimer,
     LocalPeerRemoved,
+    MeshView,
     RejoinCluster,
     TakeOverPeerRanges,
     WaitForClusterChange,
+    WriteTombstones,
 )
 
 NO_PEERS = frozenset()
@@ -31,73 +36,128 @@ def cluster(*peers):
     return finalize_ipam_seed(record, {f"n{peer}" for peer in peers})
 
 
+def node(peer, *, is_ready=True):
+    return {f"n{peer}": NodeView(f"n{peer}", "uid", (), is_ready=is_ready, runs_weave=True, identity=f"{peer} key")}
+
+
+def mesh(reachable, owners, *, admits_only_nodes=True):
+    return MeshView(set(reachable), dict.fromkeys(owners, ""), admits_only_nodes)
+
+
+def next_step(agent, record, node_names, also_reachable, now):
+    """Return the step of an agent that owns addresses, and reaches the routers of all nodes."""
+    peers = [name.removeprefix("n") for name in node_names]
+    nodes = {name: view for peer in peers for name, view in node(peer).items()}
+    return agent.next_step(record, nodes, mesh({*peers, *also_reachable}, [agent.local_peer]), now)
+
+
 def test_deleted_node_is_claimed_taken_over_and_removed():
-    record, agent = cluster("a", "b"), IpRangeReclaimer("a", "b")
-    assert agent.next_step(record, {"na", "nb"}, NO_PEERS, 0.0) == WaitForClusterChange(limits.POLL_RECORD_S)
-    assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("b", "nb")
+    record, agent = cluster("a", "b"), IpRangeReclaimer("a", "na")
+    assert next_step(agent, record, {"na", "nb"}, NO_PEERS, 0.0) == WaitForClusterChange()
+    assert next_step(agent, record, {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("b", "nb")
     record = claim_member_takeover(record, "b", "a")
     agent.record_own_takeover_claim("b", 1.0)
-    assert agent.next_step(record, {"na"}, NO_PEERS, 2.0) == TakeOverPeerRanges("b")
-    assert isinstance(agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 3.0), WaitForClusterChange)
+    assert next_step(agent, record, {"na"}, NO_PEERS, 2.0) == TakeOverPeerRanges("b")
+    agent.record_own_takeover("b")
+    assert next_step(agent, record, {"na"}, NO_PEERS, 2.5) == WriteTombstones(("b",))
+    assert isinstance(next_step(agent, finish_takeover(record, "b"), {"na"}, NO_PEERS, 3.0), WaitForClusterChange)
 
 
 def test_deleted_node_keeps_its_addresses_while_it_is_reachable():
-    record, agent, other = cluster("a", "b", "c"), IpRangeReclaimer("a", "b"), IpRangeReclaimer("b", "b")
-    assert agent.peers_of_deleted_nodes(record, {"na", "nc"}) == {"b": "nb"}
-    assert isinstance(agent.next_step(record, {"na", "nc"}, {"b"}, 0.0), WaitForClusterChange)
+    record, agent, other = cluster("a", "b", "c"), IpRangeReclaimer("a", "na"), IpRangeReclaimer("b", "nb")
+    assert isinstance(next_step(agent, record, {"na", "nc"}, {"b"}, 0.0), WaitForClusterChange)
     assert isinstance(
-        other.next_step(record, {"na", "nb", "nc"}, NO_PEERS, 1.0), WaitForClusterChange
+        next_step(other, record, {"na", "nb", "nc"}, NO_PEERS, 1.0), WaitForClusterChange
     )  # it is no outcast
-    assert agent.next_step(record, {"na"}, {"b"}, 2.0) == ClaimPeerRanges("c", "nc")  # and others do not wait for it
-    assert agent.next_step(record, {"na", "nc"}, NO_PEERS, 60.0) == ClaimPeerRanges("b", "nb")
+    assert next_step(agent, record, {"na"}, {"b"}, 2.0) == ClaimPeerRanges("c", "nc")  # and others do not wait for it
+    assert next_step(agent, record, {"na", "nc"}, NO_PEERS, 60.0) == ClaimPeerRanges("b", "nb")
 
 
 def test_claim_of_another_agent_is_respected_until_it_stalls():
-    record, agent = claim_member_takeover(cluster("a", "b", "c"), "c", "b"), IpRangeReclaimer("a", "b")
+    record, agent = claim_member_takeover(cluster("a", "b", "c"), "c", "b"), IpRangeReclaimer("a", "na")
     nodes = {"na", "nb"}
-    assert isinstance(agent.next_step(record, nodes, NO_PEERS, 0.0), WaitForClusterChange)
-    assert isinstance(agent.next_step(record, nodes, NO_PEERS, limits.LEASE_S - 1), WaitForClusterChange)
+    assert isinstance(next_step(agent, record, nodes, NO_PEERS, 0.0), WaitForClusterChange)
+    assert isinstance(next_step(agent, record, nodes, NO_PEERS, limits.LEASE_S - 1), WaitForClusterChange)
     moved = claim_member_takeover(record, "c", "b")
-    assert isinstance(agent.next_step(moved, nodes, NO_PEERS, limits.LEASE_S), WaitForClusterChange)
-    assert agent.next_step(moved, nodes, NO_PEERS, 2 * limits.LEASE_S) == ClaimPeerRanges("c", "")
+    assert isinstance(next_step(agent, moved, nodes, NO_PEERS, limits.LEASE_S), WaitForClusterChange)
+    assert next_step(agent, moved, nodes, NO_PEERS, 2 * limits.LEASE_S) == ClaimPeerRanges("c", "")
 
 
 def test_claim_of_a_removed_agent_is_taken_over_immediately():
     record = claim_member_takeover(claim_member_takeover(cluster("a", "b", "c"), "c", "b"), "b", "a")
-    agent = IpRangeReclaimer("a", "b")
+    agent = IpRangeReclaimer("a", "na")
     agent.record_own_takeover_claim("b", 0.0)
-    assert agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("c", "")
+    assert next_step(agent, finish_takeover(record, "b"), {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("c", "")
 
 
 def test_restarted_agent_renews_its_claim_before_acting():
     record = claim_member_takeover(cluster("a", "b"), "b", "a")
-    assert IpRangeReclaimer("a", "b").next_step(record, {"na"}, NO_PEERS, 0.0) == ClaimPeerRanges("b", "")
+    assert next_step(IpRangeReclaimer("a", "na"), record, {"na"}, NO_PEERS, 0.0) == ClaimPeerRanges("b", "")
 
 
 def test_claim_is_not_acted_on_late():
-    record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "b")
+    record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "na")
     agent.record_own_takeover_claim("b", 0.0)
-    assert agent.next_step(record, {"na"}, NO_PEERS, limits.CLAIM_VALID_S) == ClaimPeerRanges("b", "")
+    assert next_step(agent, record, {"na"}, NO_PEERS, limits.CLAIM_VALID_S) == ClaimPeerRanges("b", "")
 
 
-def test_peer_that_is_reachable_is_tried_again_later():
-    record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "b")
+def test_claimed_peer_that_returns_is_left_alone_and_rejoins_after_the_lease():
+    record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "na")
     agent.record_own_takeover_claim("b", 0.0)
-    assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == TakeOverPeerRanges("b")
-    agent.postpone_takeover("b", 1.0)
-    assert isinstance(agent.next_step(record, {"na"}, NO_PEERS, 2.0), WaitForClusterChange)
-    assert agent.next_step(record, {"na"}, NO_PEERS, 2.0 + limits.REFUSED_RETRY_S) == ClaimPeerRanges("b", "")
+    assert next_step(agent, record, {"na"}, {"b"}, 1.0) == WaitForClusterChange()
+    returned = IpRangeReclaimer("b", "nb")
+    assert next_step(returned, record, {"na", "nb"}, NO_PEERS, 1.0) == WaitForClusterChange()
+    assert next_step(returned, record, {"na", "nb"}, NO_PEERS, 1.0 + limits.LEASE_S) == RejoinCluster()
 
 
-def test_agent_never_reclaims_itself_and_detects_its_removal():
-    record, agent = cluster("a", "b"), IpRangeReclaimer("a", "b")
-    assert isinstance(agent.next_step(record, {"nb"}, NO_PEERS, 0.0), WaitForClusterChange)
-    assert agent.next_step(claim_member_takeover(record, "a", "b"), {"nb"}, NO_PEERS, 0.0) == LocalPeerRemoved()
+def test_agent_never_reclaims_itself_and_stops_only_for_its_tombstone():
+    record, agent = cluster("a", "b"), IpRangeReclaimer("a", "na")
+    assert next_step(agent, record, {"nb"}, NO_PEERS, 0.0) == WaitForClusterChange()
+    assert next_step(agent, replace(record, members={}), {"nb"}, NO_PEERS, 0.0) == RejoinCluster()
+    assert next_step(agent, add_member(record, "a", "clone"), {"nb"}, NO_PEERS, 0.0) == RejoinCluster()
+    assert next_step(agent, finish_takeover(record, "a"), {"nb"}, NO_PEERS, 0.0) == LocalPeerRemoved()
+
+
+@pytest.mark.parametrize(
+    ("is_ready", "owners", "is_claimed"),
+    [
+        pytest.param(True, "abc", False, id="partition"),
+        pytest.param(False, "abc", True, id="node is down"),
+        pytest.param(False, "bc", False, id="node is down, and the local router is new"),
+    ],
+)
+def test_an_unconnected_node_postpones_a_takeover(is_ready, owners, is_claimed):
+    nodes = node("a") | node("b", is_ready=is_ready)
+    step = IpRangeReclaimer("a", "na").next_step(cluster("a", "b", "c"), nodes, mesh("a", owners), 0.0)
+    assert step == ClaimPeerRanges("c", "nc") if is_claimed else "the node nb" in step.reason
+
+
+@pytest.mark.parametrize(
+    ("view", "expected"),
+    [
+        pytest.param(mesh("ab", "abx"), ClaimPeerRanges("x", ""), id="orphan"),
+        pytest.param(mesh("abx", "abx"), WaitForClusterChange(), id="reachable"),
+        pytest.param(mesh("a", "abx"), WaitForClusterChange(), id="a node is down"),
+        pytest.param(mesh("ab", "abx", admits_only_nodes=False), WaitForClusterChange(), id="host with the password"),
+        pytest.param(MeshView({"a", "b"}, {"a": "", "x": "nb"}, False), ClaimPeerRanges("x", ""), id="former router"),
+    ],
+)
+def test_an_owner_that_the_record_does_not_list(view, expected):
+    nodes = node("a") | node("b", is_ready=False)
+    assert IpRangeReclaimer("a", "na").next_step(cluster("a", "b"), nodes, view, 0.0) == expected
+
+
+def test_a_tombstone_that_a_restore_erased_is_written_again_unless_the_record_is_full():
+    older, agent = cluster("a", "b"), IpRangeReclaimer("a", "na")
+    assert next_step(agent, finish_takeover(older, "b"), {"na"}, NO_PEERS, 0.0) == WaitForClusterChange()
+    assert next_step(agent, older, {"na", "nb"}, NO_PEERS, 1.0) == WriteTombstones(("b",))
+    full = replace(older, tombstones=tuple(map(str, range(MAX_TOMBSTONES))))
+    assert next_step(agent, full, {"na", "nb"}, NO_PEERS, 2.0) == WaitForClusterChange()
 
 
 def test_agent_rejoins_a_restored_record():
     recreated = add_member(create_record("other", "10.32.0.0/12", ("a", "b")), "b", "nb")
-    assert IpRangeReclaimer("a", "b").next_step(recreated, {"na", "nb"}, NO_PEERS, 0.0) == RejoinCluster()
+    assert next_step(IpRangeReclaimer("a", "na"), recreated, {"na", "nb"}, NO_PEERS, 0.0) == RejoinCluster()
 
 
 class Simulation:
@@ -110,7 +170,7 @@ class Simulation:
         self.nodes = {f"n{peer}" for peer in self.peers}
         self.owner = {peer: peer for peer in self.peers}
         self.alive = set(self.peers)
-        self.agents = {peer: IpRangeReclaimer(peer, "b") for peer in self.peers}
+        self.agents = {peer: IpRangeReclaimer(peer, f"n{peer}") for peer in self.peers}
         self.plans = {}
         self.acting = {}
         self.busy = set()
@@ -138,10 +198,10 @@ class Simulation:
         agent, plan = self.agents[me], self.plans.pop(me, None)
         if plan is not None:  # finish what was begun: the router has taken over, the record does not know yet
             self.acting.pop(me, None)
-            self.write(remove_leaving_member(self.record, plan), self.version)
+            self.write(finish_takeover(self.record, plan), self.version)
             return
         record, version, asked = self.record, self.version, self.now
-        step = agent.next_step(record, self.nodes, self.alive, asked)
+        step = next_step(agent, record, self.nodes, self.alive, asked)
         if self.rng.random() < 0.1:
             self.now += self.rng.uniform(0, 5)  # other agents act in the meantime
             others = sorted(self.alive - self.busy)
@@ -167,7 +227,7 @@ class Simulation:
     def crash(self, me):
         self.plans.pop(me, None)
         self.acting.pop(me, None)
-        self.agents[me] = IpRangeReclaimer(me, "b")
+        self.agents[me] = IpRangeReclaimer(me, f"n{me}")
         self.stopped_until[me] = self.now + self.rng.choice([1.0, 30.0, 2 * limits.LEASE_S])
 
     def run(self, until, crashes):

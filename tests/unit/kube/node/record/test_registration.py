@@ -1,5 +1,6 @@
 """Nodes that come to their place: the shell of `joining`, with real state files and an API server in this process."""
 
+import shutil
 from contextlib import asynccontextmanager
 
 import pytest
@@ -123,3 +124,27 @@ async def test_a_node_that_would_not_start_does_not_become_a_member(tmp_path):
         with pytest.raises(LocalError, match="recorded the range already"):
             await register_node(options_for(tmp_path, "n2", WEAVE_MTU="large"), client)
     assert [member["node"] for member in cluster.record["members"].values()] == ["n1"]
+
+
+@pytest.mark.slow
+async def test_a_copied_disk_joins_as_a_new_peer_and_never_starts_offline(tmp_path, monkeypatch):
+    async def wipe_files(options, *, restarts_pods):
+        assert restarts_pods
+        shutil.rmtree(options.state_dir)
+
+    monkeypatch.setattr(registration, "wipe_router", wipe_files)  # the real one would change this machine's kernel
+    monkeypatch.setattr(limits, "OFFLINE_START_S", 0.0)
+    cluster = FakeCluster()
+    cluster.add_node("n1", "192.0.2.1")
+    async with asking(cluster) as client:
+        await register_node(options_for(tmp_path, "n1"), client)
+        original = load_membership(tmp_path / "n1").peer_name
+        shutil.copytree(tmp_path / "n1", tmp_path / "n2")
+        cluster.add_node("n2", "192.0.2.2")
+        cluster.is_down, asked = True, len(cluster.asked)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(register_node, options_for(tmp_path, "n2"), client)
+            await until(lambda: len(cluster.asked) > asked + 3)
+            cluster.is_down = False
+    members = {peer: member["node"] for peer, member in cluster.record["members"].items()}
+    assert members == {original: "n1", load_membership(tmp_path / "n2").peer_name: "n2"}
