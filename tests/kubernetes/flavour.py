@@ -93,6 +93,12 @@ CHART = Flavour(
 )
 """The cluster of the modules that name no flavour. CI runs only this cluster."""
 IPVS = Flavour("ipvs", config=ClusterConfig(nodes=NODES[:2], proxy_mode="ipvs"))
+NFTABLES = Flavour(
+    "nftables",
+    config=ClusterConfig(nodes=NODES[:2], proxy_mode="nftables", has_user_namespaces=True, node_grace_s=120),
+    chart_values=("image.pullPolicy=Never",),
+)
+"""The chart's defaults, with kube-proxy in its nftables mode. The scenarios of `test_recovery` share this cluster."""
 ENCRYPTED = Flavour("encrypted", "encrypted", is_captured=True)
 HELM = Flavour("helm", release=LAST_RELEASE)
 """The modules `test_helm_*` share this cluster. Each module continues from the state that the previous module left."""

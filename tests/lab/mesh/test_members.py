@@ -10,7 +10,7 @@ import pytest
 
 from tests.lab.captures import capture_packets
 from tests.lab.members import stop_and_identify
-from tests.lab.releases import weave_release
+from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.stock import encrypted_link_mode
 from tests.lab.traffic import talking
 from tests.lab.world import LAB, World, fresh, sleeve_only
@@ -57,7 +57,7 @@ def assert_encrypted(net: World, ips: Mapping[str, str], mode: str) -> None:
 @pytest.mark.compat
 @pytest.mark.parametrize("is_blocked", [False, True], ids=["open-ports", "blocked-tunnels"])
 def test_members_stay_closed_and_encrypted_in_a_rollout(is_blocked: bool, tmp_path: Path) -> None:
-    release, file = weave_release("8376374", tmp_path), tmp_path / "members.json"
+    release, file = weave_release(LAST_RELEASE, tmp_path), tmp_path / "members.json"
     mode = MODE_SLEEVE if is_blocked else encrypted_link_mode()
     with (sleeve_only if is_blocked else fresh)("members") as net:
         with chdir(release):  # `python -m` imports from the working directory first

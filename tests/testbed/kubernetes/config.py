@@ -29,6 +29,8 @@ class ClusterConfig:
     pod_ranges: tuple[str, ...] = (POD_RANGE,)
     """The `--cluster-cidr` of kube-proxy and the controller manager. A second, IPv6 range enables dual stack."""
     proxy_mode: str = "iptables"
+    has_user_namespaces: bool = False
+    """Pods can set `hostUsers: false`. That needs runc 1.2 or newer, which comes from conda-forge."""
     node_grace_s: int = 20
     """The time after which the controller manager marks an unresponsive node as NotReady."""
 
@@ -41,6 +43,11 @@ class ClusterConfig:
     def programs(self) -> Path:
         """Return the directory with the programs of this Kubernetes version."""
         return WORK / self.version / "bin"
+
+    @property
+    def runc_prefix(self) -> Path:
+        """Return the directory into which runc is installed for user namespaces."""
+        return self.programs.with_name("runc")
 
     @property
     def is_dual_stack(self) -> bool:

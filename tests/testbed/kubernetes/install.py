@@ -29,6 +29,9 @@ def install(config: ClusterConfig) -> None:
     for name in CONDA_PROGRAMS:
         (config.programs / name).symlink_to(prefix / "bin" / name)
     shutil.copy(package_file("/usr/bin/etcd"), config.programs)
+    if config.has_user_namespaces:
+        _run_script("conda.sh", str(config.runc_prefix), "runc")
+        (config.programs / "runc").symlink_to(config.runc_prefix / "bin" / "runc")
     for name in CONTAINERD_PROGRAMS:
         shutil.copy(_containerd_program(config, name), config.programs)
     write_images(images_directory(config), prefix / "bin" / "coredns")
