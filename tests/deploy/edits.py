@@ -62,11 +62,12 @@ def list_values(number: int, text: str) -> dict[str, list[Any]]:
         script = f'printf "{kind} %s %s\\n" "$$VERSION" "$$0" >> /state/hooks'
         return [{"command": ["sh", "-c", script, text], "user": "0", **keys}]
 
-    mounts = (
+    mounts = [
         f"./{name}-directory:/mnt/directory:ro",
         {"type": "bind", "source": f"./{name}-file", "target": "/mnt/file", "read_only": True},
-        {"type": "tmpfs", "target": "/mnt/tmpfs", "tmpfs": {"size": "1m"}},
-    )
+    ]
+    if number > 0 and number % 2 == 0:  # Docker cannot pass this mount on to a hook, or to another service
+        mounts.append({"type": "tmpfs", "target": "/mnt/tmpfs", "tmpfs": {"size": "1m"}})
     return {
         "annotations": [{"note": text}],
         "attach": [False],

@@ -150,6 +150,6 @@ def test_a_project_with_all_keys_and_a_few_edits_runs_as_with_compose() -> None:
     compare(0, services=6, deployments=1, edits_per_deployment=5)
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("seed", range(1, 5))
 def test_long_sequences_of_edits_run_as_with_compose(seed: int) -> None:
-    compare(seed, services=10, deployments=8, edits_per_deployment=8)
+    compare(seed, services=12, deployments=8, edits_per_deployment=10)

@@ -158,6 +158,9 @@ class MemoryHost:
             contents={state.normalize(source): FILLED if source in self.disk else MISSING for source in sources},
         )
 
+    def read_contents(self, sources: Iterable[str], state: HostState) -> dict[str, str]:
+        return {source: FILLED if state.resolve(source) in self.disk else MISSING for source in sources}
+
     def list_containers(self) -> list[Container]:
         self.world.tick()
         return list(self.containers.values())

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -280,30 +281,62 @@ def test_the_operator_remembers_the_data_of_a_rebuilt_host(world: World) -> None
     assert list(containers(world, "vps")) == ["db"]
 
 
-def test_a_copy_hides_the_files_of_an_adopted_project_only_with_force(world: World) -> None:
-    directory = start_by_hand(world, "vps", "web", data="/run/web")
-    write(directory / CONFIGURATION, "edited on the host")
-    up(world, "--dry-run")
-    write((directory / CONFIGURATION).with_name("photo.jpg"), "only on the host")
-    assert "$conf/photo.jpg' (to keep the host's files, mount /home/anna's" in up(world, status=1)
-    assert world.take_events() == []
-    up(world, "--force")
-    world.weave("compose", "down", stdin=PASSWORD)
+def test_an_adopted_directory_stays_the_mount_and_gets_the_edits_of_the_operator(world: World) -> None:
+    own, on_host = (root / CONFIGURATION for root in (world.project, start_by_hand(world, "vps", "web", data="/run/a")))
+    place(world, "vps: [web]", SERVICES.partition("  db:")[0].replace("depends_on: [db]", ""))
+    write(on_host, "edited on the host")
+    assert "$conf/a b would not reach web" in up(world, status=1)
+    write(on_host, "first")
     up(world)
+    assert containers(world, "vps")["web"]["Mounts"][0]["Source"] == f"{ADOPTED}/{Path(CONFIGURATION).parent}"
+
+    write(on_host, "renewed")
+    write(on_host.with_name("photo"), "only on the host")
+    write(own.parent / "new/page", "added")
+    own.with_name("link").symlink_to("new/page")
+    up(world)
+    expected = {"a b": "renewed", "photo": "only on the host", "new/page": "added", "link": "added"}
+    assert (read_tree(on_host.parent), on_host.with_name("link").is_symlink()) == (expected, True)
+    own.unlink()
+    assert "web would still have ./-it's" in up(world, status=1)
 
 
-@pytest.mark.parametrize(("mount", "is_down"), [("./data:/www:ro", True), ("./data/page:/www/page:ro", False)])
-def test_a_copy_replaces_the_data_of_a_removed_writer_only_with_force(world: World, mount: str, is_down: bool) -> None:
-    services = f"\nname: shop\nservices:\n  web: {{image: web, volumes: ['{mount}']}}\n"
-    write(world.project / "data/page", "of the operator")
+def test_a_failed_service_gets_its_adopted_file_back(world: World) -> None:
+    services = "\nname: shop\nservices: {web: {image: web, volumes: ['./db.key:/key:ro'], labels: {state: '%s'}}}"
+    on_host = write(world.directory / "vps/srv/weave/shop/db.key", "hush-2")
+    place(world, "vps: [web]", services % "{}")
+    up(world)
+    write(world.project / "db.key", "wrong")
+    place(world, "vps: [web]", services % '{"Status": "exited", "ExitCode": 1}')
+    assert "vps runs the previous release of web again" in up(world, status=1)
+    assert on_host.read_text() == "hush-2"
+
+
+def test_the_data_of_a_removed_writer_stays_the_mount(world: World) -> None:
+    services = "\nname: shop\nservices:\n  web: {image: web, volumes: ['./data:/www:ro']}\n"
     write(world.directory / "vps/srv/weave/shop/data/page", "of the writer")
     place(world, "vps: [web, db]", services + "  db: {image: db, volumes: ['./data:/data']}")
     up(world)
-    if is_down:
-        world.weave("compose", "down")
     place(world, "vps: [web]", services)
-    assert "hide the host's file '/srv/weave/shop/data/page'" in up(world, status=1)
+    up(world)
+    assert containers(world, "vps")["web"]["Mounts"][0]["Source"] == "/srv/weave/shop/data"
+
+
+def test_a_copy_gives_way_to_the_path_of_the_host_only_with_force(world: World) -> None:
+    up(world)
+    shutil.rmtree((world.project / CONFIGURATION).parent)
+    assert "$conf, which is missing" in up(world, status=1)
+
+
+def test_an_emptied_directory_counts_as_lost_until_the_start_is_forced(world: World) -> None:
+    place(world, "vps: [db]", "\nname: shop\nservices: {db: {image: db, volumes: ['/srv/usb:/data']}}")
+    up(world)
+    rows = write(world.directory / "vps/srv/usb/rows", "")
+    compose(world, "down")
+    rows.unlink()
+    assert "db has had data in /srv/usb on vps, which is now empty" in up(world, status=1)
     up(world, "--force")
+    world.update("vps", containers=[])
     up(world)
 
 
@@ -367,6 +400,11 @@ def test_an_edited_writable_file_is_sent_unless_the_host_has_changed_it(world: W
     assert "your ./db.key would not reach web" in up(world, status=1)
     up(world, "--force")
     assert ("no change" in up(world), on_host.read_text()) == (True, "written by web")
+
+
+def test_an_ignored_option_is_named(world: World) -> None:
+    place(world, "vps: [web]", "\nname: shop\nservices: {web: {image: web, deploy: {update_config: {delay: 9s}}}}")
+    assert "services.web.deploy.update_config.delay is ignored" in up(world, "--dry-run")
 
 
 def test_a_writable_directory_with_files_starts_empty_only_with_force(world: World) -> None:

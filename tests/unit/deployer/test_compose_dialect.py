@@ -15,9 +15,11 @@ from weave.deployer.compose import support
 from weave.deployer.compose.files import host_file
 from weave.deployer.compose.files.dialect import format_model
 from weave.deployer.compose.files.source import find_source
+from weave.deployer.compose.images.builder import select_builders
 from weave.deployer.compose.images.pins import Pin, with_pins
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.release import parse_release
+from weave.errors import LocalError
 
 pytestmark = NEEDS_COMPOSE
 PIECES = (
@@ -39,8 +41,8 @@ def load_on_host(compose: Path, model: Model) -> Model:
     return json.loads(subprocess.check_output(argv, input=format_model(model).encode()).replace(b"$$", b"$"))
 
 
-def cut(project: Project, **digests: str) -> Model:
-    return host_file.build_host_file(project, "a", project.services, digests)
+def cut(project: Project, **paths: str) -> Model:
+    return host_file.build_host_file(project, "a", project.services, paths)
 
 
 @pytest.mark.parametrize(("operator", "host"), [(COMPOSE, COMPOSE_5), (COMPOSE_5, COMPOSE)], ids=["2-5", "5-2"])
@@ -90,6 +92,15 @@ def test_a_hook_runs_the_pinned_image_and_may_pull_another_image(project: Path, 
     assert images == {"web": ([PIN.tag, PIN.tag], "never"), "api": (["tool"], "missing")}
 
 
+def test_a_hook_with_the_build_of_another_service_is_refused() -> None:
+    services = {
+        "web": {"image": "web", "pre_start": [{"image": "tool:latest"}]},
+        "tool": {"image": "tool", "build": {}},
+    }
+    with pytest.raises(LocalError, match="hook of web names the image that tool builds"):
+        select_builders(Project({"name": "shop", "services": services}, {"a": ("web",)}), ())
+
+
 def test_a_host_gets_the_resources_of_a_hook() -> None:
     """The model has the form of compose-go's schema for Compose 5.6."""
     mounts = [
@@ -100,9 +111,9 @@ def test_a_host_gets_the_resources_of_a_hook() -> None:
     sections = {"secrets": {"admin": {"file": "key"}}, "networks": {"back": {}}, "volumes": {"dumps": {"name": "d"}}}
     model = {"name": "shop", "services": {"web": {"image": "i", "pre_start": [hook]}}, **sections}
     assert {use.source for use in host_file.list_file_uses(model, ["web"])} == {"sql", "key"}
-    own = cut(Project(model, {"a": ("web",)}), sql="1", key="2")
-    assert own["services"]["web"]["pre_start"][0]["volumes"][0]["source"] == "./.weave/files/1"
-    assert own["secrets"] == {"admin": {"file": "./.weave/files/2"}}
+    own = cut(Project(model, {"a": ("web",)}), sql="./copy/1", key="./copy/2")
+    assert own["services"]["web"]["pre_start"][0]["volumes"][0]["source"] == "./copy/1"
+    assert own["secrets"] == {"admin": {"file": "./copy/2"}}
     assert (list(own["networks"]), list(own["volumes"])) == (["back"], ["dumps"])
 
 

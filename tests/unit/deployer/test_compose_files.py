@@ -6,7 +6,7 @@ import os
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -15,7 +15,7 @@ from weave.deployer.compose.files import copies
 from weave.deployer.compose.files.copies import Bundler, Entry
 from weave.deployer.compose.files.source import find_source
 from weave.deployer.compose.project import Model, parse_project, require_deployable, select_active
-from weave.deployer.compose.state import Attributes
+from weave.deployer.compose.state import EMPTY, FILLED, Attributes, HostState, Record
 from weave.errors import LocalError
 
 pytestmark = NEEDS_COMPOSE
@@ -25,9 +25,13 @@ class Bundle(NamedTuple):
     model: Model
     copies: dict[str, Sequence[Entry]]
 
+    @property
+    def names(self) -> set[str]:
+        return {header.name for entries in self.copies.values() for header, _ in entries}
+
 
 def bundle(
-    project: Path, hosts: str, services: str, rest: str = "", running: Sequence[str] = (), **attributes: Attributes
+    project: Path, hosts: str, services: str, rest: str = "", running: Sequence[str] = (), **state: Any
 ) -> dict[str, Bundle]:
     write(project / "compose.yaml", f"name: shop\nx-weave: {{hosts: {hosts}}}\nservices: {{{services}}}\n{rest}")
     source = find_source((), (), None)
@@ -35,7 +39,7 @@ def bundle(
     require_deployable(rendered)
     bundler = Bundler(source, rendered)
     active = select_active(rendered, running, (), rendered.placement)
-    releases = {host: bundler.build(host, active, attributes) for host in rendered.placement}
+    releases = {host: bundler.build(host, active, HostState({}, "/srv/shop", **state)) for host in rendered.placement}
     return {
         host: Bundle(release.model, {digest: bundler.copies[digest] for digest in release.digests})
         for host, release in releases.items()
@@ -131,14 +135,57 @@ def test_only_existing_read_only_paths_of_the_project_without_a_writer_are_copie
     assert (copied, tuple(others)) == (f"./.weave/files/{next(iter(web.copies))}", kept)
 
 
-def test_a_copied_directory_omits_the_secrets_of_other_hosts(project: Path) -> None:
+def list_refused_files(project: Path, services: str, rest: str) -> list[str]:
+    with pytest.raises(LocalError, match="may have secrets of other hosts") as refusal:
+        bundle(project, "{a: [web], b: [db]}", services, rest)
+    return str(refusal.value).partition(" would get ")[2].partition(", which")[0].split(", ")
+
+
+def test_a_directory_with_the_secrets_of_other_hosts_is_refused(project: Path) -> None:
     for name in (".env", "db.env", "db.key", "web.key", "index.html"):
         write(project / name, "A=b")
     services = (
         "web: {image: i, volumes: ['.:/www:ro'], secrets: [web]}, db: {image: i, env_file: db.env, secrets: [db]}"
     )
-    web = bundle(project, "{a: [web], b: [db]}", services, "secrets: {db: {file: db.key}, web: {file: web.key}}")["a"]
-    assert {header.name for entries in web.copies.values() for header, _ in entries} == {"", "/index.html", "/web.key"}
+    secrets = "secrets: {db: {file: db.key}, web: {file: web.key}}"
+    assert list_refused_files(project, services, secrets) == ["./.env", "./db.env", "./db.key"]
+    assert "/db.key" in bundle(project, "{a: [web, db], b: []}", services, secrets)["a"].names
+
+
+def test_a_host_gets_an_environment_file_that_it_mounts_by_name(project: Path) -> None:
+    write(project / "app/web.env", "A=b")
+    web = "web: {image: i, env_file: app/web.env, volumes: ['./app:/app:ro', './app/web.env:/app/web.env:ro']}"
+    assert bundle(project, "{a: [web], b: [db]}", f"{web}, db: {{image: i}}")["a"].names == {"", "/web.env"}
+
+
+def test_a_copy_omits_git_and_the_compose_files_also_on_one_host(project: Path) -> None:
+    for name in (".env", ".git/config", "theme/.git", "theme/logo.png", "compose.override.yaml"):
+        write(project / name, "{}" if name.endswith(".yaml") else "A=b")
+    web = bundle(project, "{a: [web]}", "web: {image: i, volumes: ['.:/www:ro']}, tool: {image: i, profiles: [p]}")
+    assert web["a"].names == {"", "/.env", "/theme", "/theme/logo.png"}
+
+
+@pytest.mark.parametrize(
+    ("source", "contents", "copied", "mounted"),
+    [
+        ("./conf", {"./conf": FILLED}, [], "./conf"),
+        ("./conf", {"./conf": EMPTY}, [], "./conf"),
+        ("${PWD}/conf", {"./conf": FILLED}, [], "./conf"),
+        (".", {".": FILLED}, [], "."),
+        ("./conf", {}, [], "a copy"),
+        (".", {".": EMPTY}, [], "a copy"),
+        ("./conf", {"./conf": FILLED}, ["/srv/shop/conf"], "a copy"),
+    ],
+)
+def test_a_path_that_the_host_has_stays_the_mount_unless_a_copy_has_replaced_it(
+    project: Path, monkeypatch: pytest.MonkeyPatch, source: str, contents: Model, copied: list[str], mounted: str
+) -> None:
+    monkeypatch.setenv("PWD", str(project))
+    write(project / "conf/a", "content")
+    services = f"web: {{image: i, volumes: ['{source}:/conf:ro']}}"
+    web = bundle(project, "{a: [web]}", services, contents=contents, record=Record(copied=copied))["a"]
+    (mount,) = web.model["services"]["web"]["volumes"]
+    assert mount["source"].replace(f"./.weave/files/{next(iter(web.copies))}", "a copy") == mounted
 
 
 @pytest.mark.parametrize(
@@ -150,13 +197,14 @@ def test_a_copied_directory_omits_the_secrets_of_other_hosts(project: Path) -> N
         ("db: {extends: {file: db/compose.yaml, service: db}}", ""),
     ],
 )
-def test_a_copied_directory_omits_the_settings_of_referenced_files(project: Path, database: str, rest: str) -> None:
+def test_the_settings_of_referenced_files_count_as_secrets(project: Path, database: str, rest: str) -> None:
     write(project / ".env", "PART=db")
     write(project / "db/compose.yaml", "services: {db: {image: i, env_file: 'of-${PART}.env'}}")
     for name in ("db/.env", "db/of-db.env", "db/logo.png"):
         write(project / name, "A=b")
-    web = bundle(project, "{a: [web], b: [db]}", f"web: {{image: i, volumes: ['.:/www:ro']}}, {database}", rest)["a"]
-    assert {header.name for entries in web.copies.values() for header, _ in entries} == {"", "/db", "/db/logo.png"}
+    services = f"web: {{image: i, volumes: ['./db:/www:ro']}}, {database}"
+    assert list_refused_files(project, services, rest) == ["./db/.env", "./db/of-db.env"]
+    assert bundle(project, "{a: [web, db]}", services, rest)["a"].names == {"", "/.env", "/of-db.env", "/logo.png"}
 
 
 @pytest.mark.parametrize(
@@ -169,16 +217,23 @@ def test_a_copied_directory_omits_the_settings_of_referenced_files(project: Path
         ("all/compose.yaml", {"all/compose.yaml": "include: [../db/compose.yaml]", "all/.env": "NAME=outer"}, "outer"),
     ],
 )
-def test_a_copied_directory_omits_the_env_file_that_compose_selects_in_an_included_project(
+def test_the_env_file_that_compose_selects_in_an_included_project_counts_as_a_secret(
     project: Path, include: str, settings: dict[str, str], withheld: str
 ) -> None:
     write(project / "db/compose.yaml", "services: {db: {image: i, env_file: '${NAME}.env'}}")
     for name, text in {"db/inner.env": "FILE=inner", "db/outer.env": "FILE=outer", **settings}.items():
         write(project / name, text)
-    bundles = bundle(project, "{a: [web], b: [db]}", "web: {image: i, volumes: ['.:/www:ro']}", f"include: [{include}]")
-    assert bundles["b"].model["services"]["db"]["environment"] == {"FILE": withheld}
-    contents = {content.decode() for entries in bundles["a"].copies.values() for _, content in entries}
-    assert contents == {"", "FILE=inner", "FILE=outer"} - {f"FILE={withheld}"}
+    web, rest = "web: {image: i, volumes: ['.:/www:ro']}", f"include: [{include}]"
+    assert bundle(project, "{a: [web, db]}", web, rest)["a"].model["services"]["db"]["environment"] == {
+        "FILE": withheld
+    }
+    assert {*list_refused_files(project, web, rest)} & {"./db/inner.env", "./db/outer.env"} == {f"./db/{withheld}.env"}
+
+
+def test_a_secret_from_a_variable_that_is_not_utf_8_is_refused(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(os.environb, b"KEY", b"gr\xfc\xdfe")
+    with pytest.raises(LocalError, match="KEY of a config or a secret is not UTF-8"):
+        bundle(project, "{a: [web]}", "web: {image: i, secrets: [key]}", "secrets: {key: {environment: KEY}}")
 
 
 def test_a_pipe_or_too_much_content_is_refused(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,7 +282,9 @@ def test_a_copy_keeps_its_owner_and_mode_while_its_content_is_unchanged(
 ) -> None:
     write(project / "key", content)
     on_host = {"web:secrets/key": Attributes(hashlib.sha256(b"old").hexdigest(), 70, 70, 0o600)}
-    web = bundle(project, "{a: [web]}", "web: {image: i, secrets: [key]}", "secrets: {key: {file: key}}", **on_host)
+    web = bundle(
+        project, "{a: [web]}", "web: {image: i, secrets: [key]}", "secrets: {key: {file: key}}", attributes=on_host
+    )
     [[(header, _)]] = web["a"].copies.values()
     assert (header.uid, header.mode) == expected
 

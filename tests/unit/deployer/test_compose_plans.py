@@ -110,7 +110,9 @@ def test_a_record_of_3_1_0_guards_its_data_and_its_other_hosts(memory: MemoryWor
         with pytest.raises(LocalError, match=message):
             memory.up({"a": services})
     memory.up({"a": {"db": service("./d:/data")}})
-    assert json.loads(memory.hosts["a"].record)["record"]["registry"]["a"][1] == [["db", "/data", "./d", "started"]]
+    assert json.loads(memory.hosts["a"].record)["record"]["registry"]["a"][1] == [
+        ["db", "/data", "./d", "started", True]
+    ]
 
 
 @pytest.mark.parametrize("operations", range(5))

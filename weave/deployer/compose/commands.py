@@ -22,6 +22,7 @@ from weave.deployer.compose.planning.plan import Intent
 from weave.deployer.compose.planning.rollback import select_rollback
 from weave.deployer.compose.project import Project, require_deployable, select_active
 from weave.deployer.compose.release import Release
+from weave.deployer.compose.support import list_ignored_options
 from weave.deployer.ssh import OperatorShell, connect
 from weave.errors import EnvironmentFailure, LocalError
 
@@ -51,10 +52,12 @@ def up(
     """Deploy the operator's files, for some services or for all."""
     require_deployable(project, builds=builds)
     require_services(project, [*services, *moved])
+    for line in list_ignored_options(project):
+        click.echo(line, err=True)
     selected = [*services, *moved] if services else []
     bundler = Bundler(source, project)
     names = _select_hosts(project, options.skipped)
-    drafts = {name: bundler.build(name, project.services, {}) for name in names}
+    drafts = {name: bundler.build(name, project.services, None) for name in names}
     commit = OperatorShell().read("read the Git commit", _DESCRIBE_COMMIT, str(source.directory)).strip()
 
     def choose_target(states: States) -> Target:
@@ -65,14 +68,14 @@ def up(
         for name, state in states.items():
             preconditions.require_connected_services(project, name, state)
         _refuse_lost_restrictions(project, hosts, states)
-        releases = {name: bundler.build(name, active, state.attributes) for name, state in states.items()}
+        releases = {name: bundler.build(name, active, state) for name, state in states.items()}
         intent = replace(
             build_intent(project, releases, Entry(commit=commit), selected),
             local_paths=bundler.paths,
             moved=moved,
             unreachable=[name for name in names if name not in states],
         )
-        return Target(intent, bundler.copies, bundler.list_copied_names(), bundler.notes, images, builder)
+        return Target(intent, bundler.copies, bundler.notes, images, builder)
 
     builder = Builder(source, project, select_builders(project, selected) if builds else {})
     with (

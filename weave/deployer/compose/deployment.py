@@ -5,7 +5,7 @@ import hashlib
 import os
 import socket
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -14,12 +14,11 @@ import click
 
 from weave.api.networks import NetworkReport
 from weave.deployer.compose.data import data_guard, places
-from weave.deployer.compose.data.data_guard import Risk
 from weave.deployer.compose.data.local_registry import LocalRegistry
 from weave.deployer.compose.data.mover import Mover
 from weave.deployer.compose.data.moves import Move
 from weave.deployer.compose.executor import Executor, list_checked_ids, print_step, report_check
-from weave.deployer.compose.files.copies import MAX_FILES, Entry
+from weave.deployer.compose.files.copies import Entry
 from weave.deployer.compose.history import Command, list_rollback_targets
 from weave.deployer.compose.host import ProjectHost, in_parallel
 from weave.deployer.compose.images.builder import Builder
@@ -48,8 +47,6 @@ class Target:
 
     intent: Intent
     copies: Mapping[str, Sequence[Entry]] = field(default_factory=dict)
-    copied_names: Mapping[str, set[str]] = field(default_factory=dict)
-    """The names of the entries of each copied source."""
     notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
     images: ImageRequest = field(default_factory=ImageRequest)
     builder: Builder | None = None
@@ -92,7 +89,7 @@ class Deployment:
             checksums = target.checksums
             states = {name: revisions.distrust_damaged_copies(state, checksums) for name, state in states.items()}
             plan, notes = self._plan(target, states)
-            self._require_consent(plan, target, plan.states)
+            self._require_consent(plan, target)
             self._print_notes(plan, target, notes)
             if not plan.has_work:
                 self._check_unchanged(plan, target)
@@ -175,32 +172,13 @@ class Deployment:
         hashes = in_parallel(releases, lambda name: self._hosts[name].validate(releases[name]))
         return {name: replace(state, config_hashes=hashes.get(name, {})) for name, state in states.items()}
 
-    def _require_consent(self, plan: Plan, target: Target, states: States) -> None:
+    def _require_consent(self, plan: Plan, target: Target) -> None:
         selected = target.intent.selected
-        risks = [*plan.risks, *self._list_hidden_files(plan, target, states)]
-        refused = [risk for risk in risks if not self._force or (selected and risk.service not in selected)]
+        refused = [risk for risk in plan.risks if not self._force or (selected and risk.service not in selected)]
         if refused:
             raise LocalError(data_guard.describe_refusal(refused))
-        for risk in risks:
+        for risk in plan.risks:
             click.echo(f"forced: {risk.message}")
-
-    def _list_hidden_files(self, plan: Plan, target: Target, states: States) -> Iterator[Risk]:
-        for host, release in plan.releases.items():
-            state = states[host]
-            changed = [service for service in release.active if (host, service) in plan.changes]
-            uses = data_guard.list_new_copies(release, changed, state)
-            limits = {path: len(target.copied_names.get(source, ())) + 1 for _, source, path in uses}
-            limits |= {path: MAX_FILES for _, source, path in uses if not target.copied_names.get(source)}
-            files = self._hosts[host].list_files(limits) if limits else {}
-            written = data_guard.index_written_paths(plan.places[host], state)
-            for service, source, path in uses:
-                copied = target.copied_names.get(source) or files[path]
-                if hidden := data_guard.find_hidden_file(path, files[path], copied, written):
-                    yield Risk(
-                        service,
-                        f"{host} would mount your {source}, and hide the host's file {hidden!r} "
-                        f"(to keep the host's files, mount {path} instead)",
-                    )
 
     def _print_notes(self, plan: Plan, target: Target, image_notes: Mapping[str, Sequence[str]]) -> None:
         for service in sorted(set(target.intent.moved).difference(*(move.successors for move in plan.moves))):
@@ -247,7 +225,7 @@ class Deployment:
             target = replace(target, images=replace(target.images, fetched={*target.images.fetched, *fetched}))
             old, (plan, _) = plan, self._plan(target, self._read_again(states))
             if plan.risks != old.risks:
-                self._require_consent(plan, target, plan.states)
+                self._require_consent(plan, target)
             if not plan.has_work:  # the target that was recorded before the fetch is void
                 plan = replace(plan, steps=[WriteRecords(plan.number, Stage.TARGET), *plan.steps])
 

@@ -219,6 +219,8 @@ class Executor:
         state = self._states[step.host]
         state = replace(state, releases={**state.releases, self._plan.number: wanted})
         try:
+            if files := [(state.resolve(source), digest, sha256) for source, digest, sha256 in step.files]:
+                host.start(step.number, (), recreated=(), files=files)
             containers = [row for row in host.list_containers() if row.service == step.service]
             failed = tuple(row.id for row in containers if state.is_up_to_date(row, wanted))
             if not failed and any(row.is_live for row in containers):

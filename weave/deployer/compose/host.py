@@ -28,13 +28,14 @@ from typing import Any
 from weave.api.diagnosis.check import CheckReport
 from weave.api.replacements import Phase
 from weave.api.traffic.sites import ProxyReport
+from weave.deployer.compose.data.data_guard import is_host_path
 from weave.deployer.compose.data.storage import Disk
 from weave.deployer.compose.files.dialect import format_model
 from weave.deployer.compose.files.host_file import list_file_uses
 from weave.deployer.compose.images.pins import canonicalize, parse_image
 from weave.deployer.compose.planning.updates import Update
 from weave.deployer.compose.project import Model
-from weave.deployer.compose.release import Release, as_path, is_path, parse_release
+from weave.deployer.compose.release import LINK, Release, as_path, directory_of, is_path, parse_release
 from weave.deployer.compose.scripts import LOG_LINES, load_script
 from weave.deployer.compose.state import (
     Attributes,
@@ -57,6 +58,7 @@ MAX_PATHS_PER_COMMAND = 250
 """ssh passes a command as one argument, which Linux limits to 128 KiB."""
 
 _VALIDATE = load_script("project") + 'DIRECTORY=$1; compose - config --hash "*"'
+_PROBE = load_script("project") + load_script("probe") + 'probe "$@"'
 _UNLOCK = 'cd "$1/.weave"; [ "$(cat lock)" != "$2" ] || rm -f lease'
 _STOP = 'compose - stop -- "$@"'
 _CHECK = "weave check --wait 1s --json"
@@ -96,7 +98,7 @@ class ProjectHost:
                 f"{self.ssh.name}: cannot parse the project's state, or a file in its .weave/: {exc!r}"
             ) from exc
         self._directory = state.directory
-        return state
+        return replace(state, contents={**state.contents, **self._probe(_list_inner_probes(desired, state), state)})
 
     def list_containers(self) -> list[Container]:
         """Return the project's containers, except those of `docker compose run`. This also renews the lease."""
@@ -117,17 +119,18 @@ class ProjectHost:
         """Return the output of `iptables-save` and `nft list ruleset`."""
         return self.ssh.read("read the firewall rules", load_script("list_rules"))
 
-    def list_files(self, limits: Mapping[str, int]) -> dict[str, set[str]]:
-        """Return a limited number of the files of each path, in the form that the entries of a copy have."""
-        files = {}
-        for paths in batched(limits, MAX_PATHS_PER_COMMAND, strict=False):
-            arguments = (argument for path in paths for argument in (path, str(limits[path])))
-            listings = self._read_sections(
-                "list the files that copies would hide", load_script("list_files"), *arguments
-            )
-            for path, listing in zip(paths, listings.values(), strict=True):
-                files[path] = {file.removeprefix(".") for file in listing.splitlines()}
-        return files
+    def read_contents(self, sources: Iterable[str], state: HostState) -> dict[str, str]:
+        """Return what some volumes and paths contain now, as `HostState.contents` does."""
+        return self._probe([("path" if is_path(source) else "volume", source) for source in sources], state)
+
+    def _probe(self, probes: Iterable[tuple[str, str]], state: HostState) -> dict[str, str]:
+        contents = {}
+        for batch in batched(sorted(set(probes)), MAX_PATHS_PER_COMMAND, strict=False):
+            arguments = (f"{kind}:{state.resolve(source)}" for kind, source in batch)
+            sections = self._read_sections("read the mounts", _PROBE, self._name, *arguments)
+            for (_, source), content in zip(batch, sections.values(), strict=True):
+                contents[state.normalize(source)] = content.removesuffix("\n")
+        return contents
 
     def validate(self, release: Release) -> dict[str, str]:
         """Let the host's Compose load a release, and return its configuration hash of each service."""
@@ -184,6 +187,9 @@ class ProjectHost:
         Only the `recreated` services lose their containers. Each file has a path, the digest of its new content, and
         the SHA-256 that it must still have.
         """
+        while len(files) > MAX_PATHS_PER_COMMAND:
+            self.start(number, (), recreated=(), files=files[:MAX_PATHS_PER_COMMAND])
+            files = files[MAX_PATHS_PER_COMMAND:]
         groups = ([name for name in services if name not in recreated], recreated, removed, jobs)
         arguments = (str(number), *map(" ".join, groups), "1" * has_new_network, *(*file for file in files))
         self._perform(
@@ -282,6 +288,15 @@ def _list_probes(release: Release) -> Iterator[tuple[str, str]]:
             yield "file" if source in files else "path", source
         else:
             yield "volume", source
+
+
+def _list_inner_probes(desired: Release, state: HostState) -> Iterator[tuple[str, str]]:
+    """Yield the operator's files, also the former ones, in each directory that stays the host's path."""
+    for release in (state.current, state.get_release(state.pending), desired):
+        for facts in release.facts.values():
+            for source, file in facts["files"].items():
+                if (directory := directory_of(source, file)) and is_host_path(directory, state):
+                    yield "link" if file["sha256"].startswith(LINK) else "file", source
 
 
 def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[str, str]]) -> HostState:

@@ -103,7 +103,15 @@ class Recorder:
         """Read the containers, and return the places that they show."""
         for host, containers in in_parallel(plan.involved, lambda host: self._hosts[host].list_containers()).items():
             self.states[host] = replace(self.states[host], containers=containers, last_started=())
-        return places.locate(self.registry, self.states)
+        located = places.locate(self.registry, self.states)
+        return located | in_parallel(plan.involved, lambda host: self._note_contents(plan, host, located[host]))
+
+    def _note_contents(self, plan: Plan, host: str, own: set[Place]) -> set[Place]:
+        """A service that this deployment has started or stopped may itself have emptied a place, as of a socket."""
+        contents = self._hosts[host].read_contents({place.source for place in own if place.source}, self.states[host])
+        changes = {service: change for (other, service), change in plan.changes.items() if other == host}
+        started = {service for service, change in changes.items() if change.action not in ("keep", "remove")}
+        return places.note_contents(own, contents, started | places.list_running(plan.states[host]))
 
     def _set(self, host: str, record: Record) -> None:
         self.states[host] = replace(self.states[host], record=record)

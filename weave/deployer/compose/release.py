@@ -19,6 +19,7 @@ from weave.model.containers.deployments import scale_of
 
 PIN_KEY = "x-weave-pin"
 """The key of a pinned service that says where its image is from."""
+LINK = "link to "
 _SKIPPED_PRE_START = "x-weave-pre-start"
 _IGNORED_KEYS = ("depends_on", "profiles", "pull_policy", "scale")
 _FILE_SECTIONS = ("configs", "secrets")
@@ -27,11 +28,12 @@ _CHANGE_NAMES = {"configs": "config", "secrets": "secret", "volumes": "mount", "
 
 
 class WritableFile(TypedDict):
-    """The operator's version of a file that a service mounts without `:ro`."""
+    """The operator's version of a file that a service mounts from the host's own path, and not from a copy."""
 
     digest: str
-    """The copy with that content."""
+    """The copy with that content. For a file of a mounted directory, the copy and the file's name: `DIGEST/NAME`."""
     sha256: str
+    """For a symbolic link, `LINK` and its target."""
 
 
 class ServiceFacts(TypedDict):
@@ -95,8 +97,10 @@ class Release:
         for use in list_file_uses(self.model, self.services):
             if is_copy(use.source):
                 copies[use.key] = posixpath.basename(use.source)
-            elif file := self.facts[use.service]["files"].get(use.source):
-                copies[use.key] = file["digest"]
+            for source, file in self.facts[use.service]["files"].items():
+                if use.source in (source, directory_of(source, file)):
+                    copies[use.key] = file["digest"].partition("/")[0]
+                    break
         return copies
 
     def image_of(self, service: str) -> str:
@@ -256,6 +260,12 @@ def _with_target(section: str, reference: Model) -> Model:
 def _omit_empty(definition: Model) -> Model:
     """Omit the extensions and the empty values, which only some of Compose's output formats have."""
     return {key: value for key, value in definition.items() if value and not key.startswith("x-")}
+
+
+def directory_of(source: str, file: WritableFile) -> str:
+    """Return the mounted directory that has a file; empty if the file itself is mounted."""
+    name = file["digest"].partition("/")[2]
+    return source.removesuffix(f"/{name}") if name else ""
 
 
 def is_data_mount(kind: str, source: str, *, is_writable: bool) -> bool:

@@ -44,6 +44,8 @@ class Place(NamedTuple):
     source: str
     """As in `Mount`. A path in the project's directory is relative, so that it compares equal on all hosts."""
     status: Status
+    was_filled: bool = False
+    """The place has had files, and its service was not seen to remove them."""
 
 
 class HostPlaces(NamedTuple):
@@ -348,7 +350,7 @@ def list_declared_volumes(config: Model) -> frozenset[str]:
 def parse_registry(document: Model) -> Registry:
     """Parse the JSON form of a registry."""
     return {
-        host: HostPlaces(int(version), tuple(Place(*row[:3], Status(row[3])) for row in rows))  # type: ignore[call-arg]
+        host: HostPlaces(int(version), tuple(Place(*row)._replace(status=Status(row[3])) for row in rows))
         for host, (version, rows) in document.items()
     }
 

@@ -1,11 +1,10 @@
 """Find the risks of a plan: the starts that would separate a service from its data or its files. No I/O."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
-from pathlib import PurePath
 
 from weave.deployer.compose.data.places import (
     Places,
@@ -17,9 +16,9 @@ from weave.deployer.compose.data.places import (
     list_retired,
     overlaps_any,
 )
-from weave.deployer.compose.files.host_file import LocalPath, PathIndex, list_file_uses
-from weave.deployer.compose.release import Release, as_path, is_copy, is_data_mount
-from weave.deployer.compose.state import FILLED, MISSING, HostState, Place
+from weave.deployer.compose.files.host_file import LocalPath, list_file_uses
+from weave.deployer.compose.release import Release, as_path, directory_of, is_copy, is_data_mount
+from weave.deployer.compose.state import EMPTY, FILLED, MISSING, HostState, Place
 
 _EMPTY_FILE = sha256().hexdigest()
 
@@ -193,12 +192,18 @@ def compare_writable_files(release: Release, service: str, state: HostState) -> 
 def list_file_risks(
     host: str, release: Release, service: str, state: HostState, local_paths: Mapping[str, LocalPath]
 ) -> Iterator[Risk]:
-    """Yield the operator's files that a service would not get."""
+    """Yield the operator's files and edits that a service would not get."""
     for source in compare_writable_files(release, service, state)[1]:
         yield Risk(
             service,
             f"your {source} would not reach {service}, because {state.resolve(as_path(source))} on {host} has other "
-            "content than weave has deployed (make the files equal, or add `:ro`; --force keeps the host's file)",
+            "content than weave has deployed (make the files equal; --force keeps the host's file)",
+        )
+    for source in _list_deleted_files(release, service, state):
+        yield Risk(
+            service,
+            f"{service} would still have {source}, which you no longer have (delete {state.resolve(source)} on "
+            f"{host}; --force keeps the host's file)",
         )
     for use in list_file_uses(release.model, [service]):
         path, local = as_path(use.source), local_paths.get(use.source)
@@ -210,22 +215,30 @@ def list_file_risks(
                 "(if the service only reads them, add `:ro`)",
                 is_movable=is_movable(path),
             )
+        elif local and not use.is_writable and path.startswith(".") and state.resolve(path) in state.record.copied:
+            reason = "overlaps a writable mount" if local.is_file or local.is_directory else "is missing"
+            yield Risk(
+                service,
+                f"{service} would get {state.resolve(path)} on {host} in place of its copy of your {use.source}, "
+                f"which {reason}",
+            )
 
 
-def list_new_copies(release: Release, services: Iterable[str], state: HostState) -> list[tuple[str, str, str]]:
-    """Return the service, the source and the host's path of each copy that replaces that path for the first time."""
-    uses = [(name, source) for name in services for source in sorted(set(release.facts[name]["copied"].values()))]
-    paths = {source: state.resolve(as_path(source)) for _, source in uses}
-    replaced = set(state.record.copied)
-    return [(name, source, paths[source]) for name, source in uses if paths[source] not in replaced]
+def _list_deleted_files(release: Release, service: str, state: HostState) -> Iterator[str]:
+    """Yield the host's files that the operator has deleted from a mounted directory. weave deletes no such file."""
+    mounted = {use.source for use in list_file_uses(release.model, [service])}
+    for old in (state.current, state.get_release(state.pending)):
+        files = old.facts[service]["files"] if service in old.facts else {}
+        for source in sorted(files.keys() - release.facts[service]["files"].keys()):
+            if directory_of(source, files[source]) in mounted and state.content_of(source) != MISSING:
+                yield source
 
 
-def index_written_paths(places: Iterable[Place], state: HostState) -> PathIndex:
-    """Return the paths in the project's directory in which services have had data."""
-    return PathIndex(PurePath(state.resolve(place.source)) for place in places if place.source.startswith("."))
+def is_host_path(source: str, state: HostState) -> bool:
+    """Return whether a read-only source stays the host's path, because a copy would hide what the host has there.
 
-
-def find_hidden_file(path: str, host_names: Set[str], copied_names: Set[str], written: PathIndex) -> str:
-    """Return a host's file that a copy would hide: a service's data, or a file that the copy lacks."""
-    hidden = host_names if written.overlaps(PurePath(path)) else host_names - copied_names
-    return path + min(hidden) if hidden else ""
+    weave never creates the path of a copy, except for the project's directory. A copy stays a copy.
+    """
+    content = state.content_of(source)
+    exists = content != MISSING and (source, content) != (".", EMPTY)
+    return exists and state.resolve(source) not in state.record.copied

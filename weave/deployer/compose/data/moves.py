@@ -23,7 +23,7 @@ from weave.deployer.compose.data.places import (
 )
 from weave.deployer.compose.files.host_file import LocalPath
 from weave.deployer.compose.release import Release, as_path, is_path
-from weave.deployer.compose.state import FILLED, MISSING, HostState, Place, Status
+from weave.deployer.compose.state import EMPTY, FILLED, MISSING, HostState, Place, Status
 from weave.errors import LocalError
 
 OPERATOR = ""
@@ -147,7 +147,8 @@ class Finder:
         if origin not in self.states:
             raise LocalError(f"the data of {service} is on {origin}; list that host, and do not skip it")
         for place in self.places[origin]:
-            if place.service == service and place.status is Status.LOST and is_gone(place, self.states[origin]):
+            is_lost = place.status is Status.LOST or self.states[origin].content_of(place.source) == EMPTY
+            if place.service == service and is_lost and is_gone(place, self.states[origin]):
                 raise LocalError(f"{origin} has lost the data of {service} in {place.source}; restore it first")
         return vacant[0]
 

@@ -7,6 +7,9 @@ machine keep a copy, so that it outlasts `down` and the loss of a host. A place 
                                        |  '--the host shows that none has--> (none)
                                        '------the host has no record------> LOST <--the same-- STARTED
 
+A place that was filled, and is then empty, is gone too: its disk may not be mounted. Only a service that runs there can
+make that emptiness the recorded state.
+
 The files that a service leaves behind on a host are a *retired copy*, which that host's own record lists.
 """
 
@@ -51,7 +54,7 @@ def overlaps_any(source: str, others: Iterable[str]) -> bool:
 def is_gone(place: Place, state: HostState) -> bool:
     """Return whether a host no longer has the data of a place."""
     content = state.content_of(place.source)
-    return content == MISSING or (content == EMPTY and place.status is Status.LOST)
+    return content == MISSING or (content == EMPTY and (place.was_filled or place.status is Status.LOST))
 
 
 def list_retired(sources: Iterable[str], places: Collection[Place]) -> list[str]:
@@ -95,6 +98,7 @@ def locate(registry: Registry, states: Mapping[str, HostState]) -> dict[str, set
         else:
             places[name].update(entry.places)
     for host, state in states.items():
+        filled = {place[:3] for place in places[host] if place.was_filled}
         for containers in (state.last_started, state.containers):
             started = [container for container in containers if container.uptime_s is not None]
             services = {container.service for container in started}
@@ -103,7 +107,26 @@ def locate(registry: Registry, states: Mapping[str, HostState]) -> dict[str, set
                 for container in started
                 for target, source in container.data.items()
             }
+        known = [place._replace(was_filled=place[:3] in filled) for place in places[host]]
+        places[host] = note_contents(known, state.contents, list_running(state))
     return dict(places)
+
+
+def list_running(state: HostState) -> set[str]:
+    """Return the services that run on a host. A restart loop does not count, because lost data can cause it."""
+    return {container.service for container in state.containers if container.status in ("running", "paused")}
+
+
+def note_contents(places: Iterable[Place], contents: Mapping[str, str], writers: Collection[str]) -> set[Place]:
+    """Return places that know whether they were filled. `writers` are the services that may have emptied theirs."""
+
+    def was_filled(place: Place) -> bool:
+        content = contents.get(place.source, MISSING)
+        if content == EMPTY and place.service in writers:
+            return False
+        return place.was_filled or content not in (EMPTY, MISSING)
+
+    return {place._replace(was_filled=was_filled(place)) for place in places}
 
 
 def list_desired(release: Release, service: str, state: HostState) -> set[Place]:

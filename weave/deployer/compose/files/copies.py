@@ -1,4 +1,8 @@
-"""Read the files that the hosts get from the operator's machine, and build each host's release."""
+"""Read the files that the hosts get from the operator's machine, and build each host's release.
+
+A read-only source in the project's directory becomes an immutable *copy*, unless the host has that path already, as in
+an adopted project. Then the path stays the mount, and each of the operator's files is sent as a writable file is.
+"""
 
 import hashlib
 import io
@@ -10,17 +14,18 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from copy import copy
 from functools import cached_property
-from pathlib import Path, PurePath
+from pathlib import Path
 
+from weave.deployer.compose.data.data_guard import is_host_path
 from weave.deployer.compose.files import host_file
 from weave.deployer.compose.files.dialect import format_model
-from weave.deployer.compose.files.host_file import FileUse, LocalPath, VariableFile
-from weave.deployer.compose.files.settings_files import list_settings_files
+from weave.deployer.compose.files.host_file import COPIES, FileUse, LocalPath, VariableFile
+from weave.deployer.compose.files.settings_files import SettingsFiles, list_settings_files
 from weave.deployer.compose.files.source import Source
 from weave.deployer.compose.images.pins import without_pins
 from weave.deployer.compose.project import Project, unescape
-from weave.deployer.compose.release import Release, ServiceFacts, WritableFile
-from weave.deployer.compose.state import Attributes
+from weave.deployer.compose.release import LINK, Release, ServiceFacts, WritableFile, as_path
+from weave.deployer.compose.state import Attributes, HostState
 from weave.errors import LocalError
 from weave.system.text_files import read_file
 
@@ -29,6 +34,8 @@ MAX_FILES = 50_000
 """The limits on the copies of a project, which are kept in memory. Larger content belongs into an image."""
 MAX_WRITABLE_FILE_BYTES = 16 << 20
 """A larger writable file is a service's data, such as an SQLite database, and is never sent."""
+_OMITTED_NAMES = (".git", ".weave")
+"""Git's configuration may have a token. The operator's machine may be one of the hosts."""
 _PLACEHOLDERS = frozenset((".gitkeep", ".gitignore", ".keep", ".keepme", ".placeholder", ".empty", ".DS_Store"))
 
 Entry = tuple[tarfile.TarInfo, bytes]
@@ -52,22 +59,24 @@ class Bundler:
         self._bytes_read = 0
         self._files_read = 0
 
-    def build(self, host: str, active: Collection[str], attributes: Mapping[str, Attributes]) -> Release:
-        """Return a host's release. `attributes` has the owners and modes of the copies that the host uses now."""
+    def build(self, host: str, active: Collection[str], state: HostState | None) -> Release:
+        """Return a host's release. Without a state, return a draft that names each path which the host may have."""
         model, services = self._project.model, self._project.placement[host]
-        copied = list(filter(self._is_copied, host_file.list_file_uses(model, services)))
+        attributes = state.attributes if state else {}
         self.notes[host] = []
-        digests: dict[str | VariableFile, str] = {}
         slots_by_source = defaultdict(list)
-        for use in copied:
+        for use in filter(self._is_copied, host_file.list_file_uses(model, services)):
             slots_by_source[use.source].append(use.key)
-        private = (
-            self._index_private_files(services) if any(self.paths[use.source].is_directory for use in copied) else {}
-        )
+        paths: dict[str | VariableFile, str] = {}
+        sent: dict[str, dict[str, WritableFile]] = {}
         for name, slots in sorted(slots_by_source.items()):
-            own = self._omit_private_files(host, name, private.get(self.paths[name].resolved, ()))
+            own = self._select_entries(host, name)
             entries = [_keep_attributes(entry, slots, attributes) for entry in own]
-            digests[name] = self._add_copy(entries)
+            digest = self._add_copy(entries)
+            if path := self._find_host_path(name, state):
+                paths[name], sent[name] = path, _list_sent_files(path, digest, entries)
+                continue
+            paths[name] = f"./{COPIES}/{digest}"
             if any(kept.mode != local.mode for (kept, _), (local, _) in zip(entries, own, strict=True)):
                 self.notes[host].append(f"the unchanged files of {name} keep their modes")
         files = list(host_file.list_variable_files(model, services))
@@ -76,21 +85,31 @@ class Bundler:
             content = values[file.variable].encode()
             header = _file_header("", content, file.mode)
             header.uid, header.gid = file.uid, file.gid
-            digests[file] = self._add_copy([(header, content)])
-        facts = {name: self._collect_facts(name, attributes) for name in services}
-        return Release(host_file.build_host_file(self._project, host, active, digests), facts)
+            paths[file] = f"./{COPIES}/{self._add_copy([(header, content)])}"
+        facts = {name: self._collect_facts(name, attributes, sent) for name in services}
+        return Release(host_file.build_host_file(self._project, host, active, paths), facts)
 
-    def list_copied_names(self) -> dict[str, set[str]]:
-        """Return the names of the entries of each source that a built release copies."""
-        entries = self._entries_by_source
-        return {name: {header.name for header, _ in entries[name]} for name in self._copied_sources & entries.keys()}
+    def _find_host_path(self, source: str, state: HostState | None) -> str:
+        """Return the host's own path for a source, if that stays the mount. The source may be `${PWD}/conf`."""
+        local, directory = self.paths[source], self._source.directory
+        inside = local.absolute if local.absolute.is_relative_to(directory) else local.resolved
+        path = as_path(f"./{inside.relative_to(directory)}")
+        if state is None:
+            return path
+        return path if is_host_path(path, state) and state.resolve(as_path(source)) not in state.record.copied else ""
 
-    def _collect_facts(self, service: str, attributes: Mapping[str, Attributes]) -> ServiceFacts:
+    def _collect_facts(
+        self, service: str, attributes: Mapping[str, Attributes], sent: Mapping[str, Mapping[str, WritableFile]]
+    ) -> ServiceFacts:
+        """Return a service's facts. `sent` has the files of each read-only source that stays the host's path."""
         uses = list(host_file.list_file_uses(self._project.model, [service]))
+        files = {use.source: self._add_writable_file(use, attributes) for use in uses if self._is_sent(use)}
+        for use in uses:
+            files |= sent.get(use.source, {})
         return ServiceFacts(
             depends_on=self._project.services[service].get("depends_on", {}),
-            copied={use.slot: use.source for use in uses if self._is_copied(use)},
-            files={use.source: self._add_writable_file(use, attributes) for use in uses if self._is_sent(use)},
+            copied={use.slot: use.source for use in uses if self._is_copied(use) and use.source not in sent},
+            files=files,
         )
 
     def _is_copied(self, use: FileUse) -> bool:
@@ -112,22 +131,23 @@ class Bundler:
         self.copies[digest] = entries
         return digest
 
-    def _index_private_files(self, services: Collection[str]) -> Mapping[PurePath, set[str]]:
-        """Return the private files below each directory, in the form that the names of entries have."""
-        index: defaultdict[PurePath, set[str]] = defaultdict(set)
-        for path in self._list_private_files(services):
-            for parent in path.parents:
-                index[parent].add(f"/{path.relative_to(parent)}")
-        return index
-
-    def _omit_private_files(self, host: str, source: str, inside: Collection[str]) -> list[Entry]:
+    def _select_entries(self, host: str, source: str) -> list[Entry]:
+        """Return a source without the Compose files in it; raise `LocalError` if it has secrets of other hosts."""
         entries = self._read_source(source)
-        self.notes[host] += (
-            f"leave out {source}{header.name}, which may have secrets of other hosts"
-            for header, _ in entries
-            if header.name in inside
+        if not self.paths[source].is_directory:
+            return entries
+        root = Path(self.paths[source].resolved)
+        omitted, private = (
+            {f"/{path.relative_to(root)}" for path in paths if path.is_relative_to(root)}
+            for paths in (self._settings_files.compose, self._list_private_files(host))
         )
-        return [entry for entry in entries if entry[0].name not in inside]
+        if names := [f"{source}{header.name}" for header, _ in entries if header.name in private]:
+            raise LocalError(
+                f"{host} mounts {source}, and would get {', '.join(names)}, which may have secrets of other hosts. "
+                f"Nothing was changed; mount only a subdirectory, or move such a file out of {source}. To give "
+                f"{host} a file all the same, mount that file by its name too"
+            )
+        return [entry for entry in entries if entry[0].name not in omitted]
 
     def _inspect(self, source: str) -> LocalPath:
         path = os.path.normpath(self._source.directory / os.path.expanduser(source))
@@ -135,17 +155,18 @@ class Bundler:
         resolved = Path(os.path.realpath(path))
         return LocalPath(Path(path), resolved, os.path.isfile(path), is_directory, is_directory and _has_files(path))
 
-    def _list_private_files(self, services: Collection[str]) -> set[Path]:
-        """Return the files that may have secrets of services that a host does not run."""
-        if len(services) == len(self._project.services.keys() | self._project.inactive):
+    def _list_private_files(self, host: str) -> set[Path]:
+        """Return the files that may have secrets of services which only other hosts run."""
+        services = self._project.placement[host]
+        if all(set(others) <= set(services) for others in self._project.placement.values()):
             return set()
-        own = {use.source for use in host_file.list_file_uses(self._project.model, services) if not use.is_bind_mount}
+        own = {self.paths[use.source].resolved for use in host_file.list_file_uses(self._project.model, services)}
         definitions = self._project.model.get("secrets", {}).values()
-        secrets = {unescape(definition["file"]) for definition in definitions if "file" in definition}
-        return self._settings_files | {Path(self._inspect(name).resolved) for name in secrets - own}
+        secrets = (unescape(definition["file"]) for definition in definitions if "file" in definition)
+        return (self._settings_files.environment | {Path(self._inspect(name).resolved) for name in secrets}) - own
 
     @cached_property
-    def _settings_files(self) -> set[Path]:
+    def _settings_files(self) -> SettingsFiles:
         return list_settings_files(self._source)
 
     def _read_source(self, source: str) -> list[Entry]:
@@ -178,7 +199,7 @@ class Bundler:
             raise LocalError(f"cannot copy {path}: it is a socket, a pipe or a device")
         yield header, content
         for child in sorted(os.listdir(path)) if header.isdir() else ():
-            if child != ".weave":  # the operator's machine may be one of the hosts
+            if child not in _OMITTED_NAMES:
                 yield from self._walk(path / child, f"{name}/{child}")
 
 
@@ -199,6 +220,18 @@ def pack_release(release: Release, copies: Mapping[str, Sequence[Entry]]) -> byt
         for name, text in texts.items():
             archive.addfile(_file_header(name, text.encode(), 0o600), io.BytesIO(text.encode()))
     return buffer.getvalue()
+
+
+def _list_sent_files(path: str, digest: str, entries: Sequence[Entry]) -> dict[str, WritableFile]:
+    """Return the files and the links of a copy, by their paths on a host."""
+    return {
+        path + header.name: WritableFile(
+            digest=digest + header.name,
+            sha256=LINK + header.linkname if header.issym() else hashlib.sha256(content).hexdigest(),
+        )
+        for header, content in entries
+        if not header.isdir()
+    }
 
 
 def _has_files(directory: str) -> bool:

@@ -175,12 +175,13 @@ def select_copied_sources(project: Project, directory: PurePath, paths: Mapping[
 
 
 def build_host_file(
-    project: Project, host: str, active: Collection[str], digests: Mapping[str | VariableFile, str]
+    project: Project, host: str, active: Collection[str], paths: Mapping[str | VariableFile, str]
 ) -> dict[str, Any]:
-    """Return a host's Compose file. `digests` has the copy of each copied source, and of each variable.
+    """Return a host's Compose file. `paths` has the host's path for each of the operator's sources and variables.
 
     Only inactive services keep their profiles, so the host needs no COMPOSE_PROFILES.
     """
+    paths = {source: path.replace("$", "$$") for source, path in paths.items()}
     names = dict.fromkeys(project.placement[host])
     model: dict[str, Any] = {"services": {}}
     for name in names:
@@ -196,9 +197,9 @@ def build_host_file(
                 model.setdefault(section, {})[key] = definition
         definitions = []
         for container in list_container_specs(service):
-            _mount_copies(container, digests)
+            _mount_paths(container, paths)
             for section, reference, definition in _list_configs_and_secrets(project.model, container):
-                definitions.append(_point_to_copy(reference, definition, digests))
+                definitions.append(_point_to_path(reference, definition, paths))
                 model.setdefault(section, {})[reference["source"]] = definitions[-1]
         if definitions:
             digest = hashlib.sha256(json.dumps(definitions, sort_keys=True).encode()).hexdigest()
@@ -234,25 +235,25 @@ def _cut_service(original: Model, local_services: Collection[str]) -> dict[str, 
     return service
 
 
-def _mount_copies(container: dict[str, Any], digests: Mapping[str | VariableFile, str]) -> None:
+def _mount_paths(container: dict[str, Any], paths: Mapping[str | VariableFile, str]) -> None:
     for mount in container.get("volumes", ()):
-        if mount["type"] == "bind" and mount.get("read_only") and (digest := digests.get(unescape(mount["source"]))):
-            mount["source"] = f"./{COPIES}/{digest}"
+        if mount["type"] == "bind" and mount.get("read_only") and (path := paths.get(unescape(mount["source"]))):
+            mount["source"] = path
     for index, option in enumerate(container.get("security_opt", ())):
-        if (match := _SECCOMP.fullmatch(option)) and (digest := digests.get(unescape(match[1]))):
-            container["security_opt"][index] = f"seccomp=./{COPIES}/{digest}"
+        if (match := _SECCOMP.fullmatch(option)) and (path := paths.get(unescape(match[1]))):
+            container["security_opt"][index] = f"seccomp={path}"
 
 
-def _point_to_copy(reference: dict[str, Any], definition: Model, digests: Mapping[str | VariableFile, str]) -> Model:
-    """Return the definition of a copy. A reference with an owner or a mode is changed to a key of its own."""
+def _point_to_path(reference: dict[str, Any], definition: Model, paths: Mapping[str | VariableFile, str]) -> Model:
+    """Return a definition with the host's path. A reference with an owner or a mode is changed to a key of its own."""
     if "environment" in definition:
-        digest = digests[_parse_variable_file(reference, definition)]
+        path = paths[_parse_variable_file(reference, definition)]
         if attributes := [f"{key}{reference.pop(key)}" for key in ("uid", "gid", "mode") if key in reference]:
             reference.setdefault("target", f"/{reference['source']}")  # only a config has no rendered target
             reference["source"] = "-".join((reference["source"], *attributes))
-        return {"name": definition["name"], "file": f"./{COPIES}/{digest}"}
-    if file_digest := digests.get(unescape(definition.get("file", ""))):
-        return {**definition, "file": f"./{COPIES}/{file_digest}"}
+        return {"name": definition["name"], "file": path}
+    if file := paths.get(unescape(definition.get("file", ""))):
+        return {**definition, "file": file}
     return definition
 
 

@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from weave.deployer.compose.files.dialect import find_values, list_strings
 from weave.deployer.compose.files.source import EnvFiles, Source, load_documents
@@ -21,8 +22,15 @@ class _ComposeFile:
     """The includes through which Compose reaches the file, which decide its variables."""
 
 
-def list_settings_files(source: Source) -> set[Path]:
-    """Return the files, without symbolic links."""
+class SettingsFiles(NamedTuple):
+    """The files of a project, without symbolic links."""
+
+    compose: set[Path]
+    environment: set[Path]
+
+
+def list_settings_files(source: Source) -> SettingsFiles:
+    """Return the files that Compose reads to render a project."""
     paths, visited = set(source.env_files), set()
     pending = [_ComposeFile(path, source.directory, ()) for path in source.files]
     while pending:
@@ -31,12 +39,12 @@ def list_settings_files(source: Source) -> set[Path]:
         if key in visited or not file.path.is_file():  # an `include` may be a URL
             continue
         visited.add(key)
-        paths |= {file.path, file.directory / ".env"}
+        paths.add(file.directory / ".env")
         for document in load_documents(file.path):
             paths.update(_locate(source, file, find_values(document, "env_file")))
             pending += _list_extended_files(source, file, document)
             pending += _list_included_files(source, file, document)
-    return {path.resolve() for path in paths}
+    return SettingsFiles({path for path, _, _ in visited}, {path.resolve() for path in paths})
 
 
 def _list_extended_files(source: Source, parent: _ComposeFile, document: object) -> list[_ComposeFile]:

@@ -94,7 +94,12 @@ class Source:
     def read_variables(self, names: Collection[str]) -> dict[str, str]:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
         values = self.interpolate([f"${{{name}?a config or a secret needs it}}" for name in names])
-        return dict(zip(names, values, strict=True))
+        variables = dict(zip(names, values, strict=True))
+        if invalid := sorted(
+            name for name, value in variables.items() if "\ufffd" in value
+        ):  # Compose has replaced bytes
+            raise LocalError(f"the variable {invalid[0]} of a config or a secret is not UTF-8; use `file` for it")
+        return variables
 
     def interpolate(self, texts: list[str], includes: Sequence[EnvFiles] = ()) -> list[str]:
         """Interpolate texts as Compose does in a file that it reaches through `includes`, the outermost first."""

@@ -22,7 +22,7 @@ from weave.deployer.compose.images.resolver import ImageRequest
 from weave.deployer.compose.project import Project, add_dependencies
 from weave.deployer.compose.state import PLATFORM, Image
 from weave.deployer.ssh import CHUNK_BYTES, LONG_STEP_TIMEOUT_S, Host
-from weave.errors import EnvironmentFailure
+from weave.errors import EnvironmentFailure, LocalError
 
 MAX_CONNECTIONS = 32
 """The limit on Compose's concurrent connections to a host's Docker. One build needs about ten in all."""
@@ -39,7 +39,21 @@ def select_builders(project: Project, selected: Collection[str]) -> dict[str, st
     used = {canonicalize(project.image_of(name)) for name in listed if not scope or name in scope}
     builders = [name for name in project.services if "build" in project.services[name]]
     builders.sort(key=lambda name: len(add_dependencies([name], edges)))
-    return {image: name for name in builders if (image := canonicalize(project.image_of(name))) in used}
+    images = {canonicalize(project.image_of(name)): name for name in builders}
+    for name in listed:
+        _require_pulled_hook_images(project, name, images)
+    return {image: name for image, name in images.items() if image in used}
+
+
+def _require_pulled_hook_images(project: Project, service: str, builders: Mapping[str, str]) -> None:
+    """A host has a built image only under its pin, and a hook gets only the pin of its own service."""
+    own = project.image_of(service)
+    for hook in project.services[service].get("pre_start", ()):
+        if hook.get("image", own) != own and (builder := builders.get(canonicalize(hook["image"]))):
+            raise LocalError(
+                f"a pre_start hook of {service} names the image that {builder} builds, which weave cannot give to a "
+                f"hook; remove the hook's `image`, or run {builder} as a job on which {service} depends"
+            )
 
 
 class Builder:

@@ -307,7 +307,13 @@ class _Planner:
             and any(state.is_up_to_date(row, good) for row in state.containers_of(other))
         ]
         update = change.update if change.update and change.update.method is not Method.COMPOSE else None
-        return Restore(host, name, number, good, update, tuple(followers))
+        old_files, new_files = good.facts[name]["files"], release.facts[name]["files"]
+        files = [
+            (source, old_files[source]["digest"], new_files[source]["sha256"])
+            for source in data_guard.compare_writable_files(release, name, state)[0]
+            if source in old_files and old_files[source]["sha256"] == state.content_of(source)
+        ]
+        return Restore(host, name, number, good, update, tuple(followers), tuple(files))
 
     def _concerns(self, service: str) -> bool:
         return not self._scope or service in self._scope

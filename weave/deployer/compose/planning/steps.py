@@ -199,6 +199,8 @@ class Restore:
     """How the router has replaced the containers."""
     followers: tuple[str, ...] = ()
     """Services that must then be recreated, because they share a namespace or volumes with the service."""
+    files: tuple[tuple[str, str, str], ...] = ()
+    """The source of each host's file that the deployment overwrites, its good digest, and its SHA-256 until then."""
 
 
 type Step = (

@@ -1,6 +1,7 @@
 # PROJECT RUNS_CHECK KIND:SOURCE...: print all that a plan needs, in sections.
 # shellcheck disable=SC2046,SC2086  # IDs have no spaces
 . ./project.sh
+. ./probe.sh
 
 find_directory() {
     used=$(list --format '{{.Label "com.docker.compose.project.working_dir"}}')
@@ -26,26 +27,6 @@ read_files() {
     section checksums; find files -type f -exec sha256sum {} + || :
 }
 
-describe() {
-    if [ -f "$1" ] && [ "$2" = file ]; then sha256sum < "$1" | cut -c-64
-    elif [ ! -e "$1" ]; then echo missing
-    elif [ -d "$1" ] && [ -z "$(find -H "$1" -mindepth 1 -maxdepth 1 | head -n 1)" ]; then echo empty
-    else echo filled; fi
-}
-
-probe() {
-    kind=${1%%:*}; source=${1#*:}
-    case $1 in
-    image:*) docker image inspect -- "$source" 2>/dev/null || : ;;
-    volume:*)
-        if path=$(docker volume inspect -f '{{.Mountpoint}}' -- "${source%%/*}" 2>/dev/null)
-        then describe "$path${source#"${source%%/*}"}" "$kind"; else echo missing; fi ;;
-    "$kind":/*) describe "$source" "$kind" ;;
-    "$kind":"~"*) describe "$(printf %s ~)${source#?}" "$kind" ;;
-    *) describe "$(realpath -ms "$DIRECTORY/$source")" "$kind" ;;
-    esac
-}
-
 read_state() {
     docker compose version >&2; find_directory
     section directory; printf %s "$DIRECTORY"
@@ -65,8 +46,7 @@ read_state() {
         [ ! -e "$DIRECTORY/.weave/ledger" ] || cut -d ' ' -f 1 "$DIRECTORY/.weave/ledger"
         [ -z "$ids" ] || docker container inspect -f '{{.Image}}' $ids
     } | sort -u | xargs -r docker image inspect 2>/dev/null || :
-    position=0
-    for argument; do section "probe $position"; probe "$argument"; position=$((position + 1)); done
+    probe "$@"
 }
 
 runs_check=$1; shift

@@ -4,13 +4,13 @@ file=$DIRECTORY/.weave/releases/$1/compose.json
 kept=$2; recreated=$3; removed=$4; jobs=$5; has_new_network=$6; shift 6
 remove $removed
 
-# A file is written in place, so it keeps its owner, mode and mounts.
+# A file is written in place, so it keeps its owner, mode and mounts. Another service's step may have written it.
 while [ $# -gt 0 ]; do
-    if [ -e "$1" ]; then
-        [ "$(sha256sum < "$1" | cut -c-64)" = "$3" ] || fail "$1 has changed during the deployment"
-        cat "files/$2" > "$1"
-    else mkdir -p "${1%/*}"; cp -p "files/$2" "$1"; fi
-    sync "$1" "${1%/*}"; shift 3
+    if [ -L "files/$2" ] || [ ! -e "$1" ]; then mkdir -p "${1%/*}"; cp -pPT --remove-destination "files/$2" "$1"
+    elif [ "$(sha256sum < "$1" | cut -c-64)" = "$3" ]; then cat "files/$2" > "$1"
+    else [ "$(sha256sum < "$1")" = "$(sha256sum < "files/$2")" ] || fail "$1 has changed during the deployment"; fi
+    [ ! -e "$1" ] || sync "$1"
+    sync "${1%/*}"; shift 3
 done
 
 up() { compose "$file" up --detach --no-deps "$@" </dev/null; }
