@@ -1,105 +1,72 @@
-"""A read-only image registry on a lab host. Each image is busybox with a file `/version`."""
+"""Debian's image registry on a lab host, with a login. Each image is busybox with a file `/version`."""
 
-import gzip
-import hashlib
+import base64
 import io
 import json
-import socket
+import subprocess
 import tarfile
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler
-from socketserver import ThreadingTCPServer
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.lab.busybox import rootfs
-from weave.lab import kernel
-from weave.net.host.namespace import namespace, run_in_netns
+from tests.lab.dockerd import READY_S, Dockerd
+from tests.lab.releases import release
+from weave.lab import probes
 
 PORT = 5000
-_MEDIA = "application/vnd.oci.image"
+USER, PASSWORD = "anna", "a-secret"
+_BCRYPT_HASH = "$2b$04$abcdefghijklmnopqrstuua67ZKssrYnT..viYuVu0HUH0jRPBFHe"
 
 
-def _digest(content: bytes) -> str:
-    return f"sha256:{hashlib.sha256(content).hexdigest()}"
+class ImageRegistry:
+    """Publishes images through a Docker daemon, with a login that no other client shares."""
 
+    def __init__(self, docker: Dockerd, address: str, directory: Path) -> None:
+        self.name = f"{address}:{PORT}"
+        self._docker = docker
+        self._directory = directory
+        self._images: dict[str, str] = {}
+        login = {"auth": base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()}
+        (directory / "config.json").write_text(json.dumps({"auths": {self.name: login}}))
 
-class ImageRegistry(ThreadingTCPServer):
-    """Serves the same tags in every repository."""
-
-    allow_reuse_address = True
-    daemon_threads = True
-
-    def __init__(self, address: str, architecture: str) -> None:
-        super().__init__((address, PORT), _Handler)
-        self.objects: dict[str, tuple[str, bytes]] = {"": ("application/json", b"{}")}
-        self._architecture = architecture
-
-    def publish(self, tag: str, version: str) -> None:
+    def publish(self, reference: str, version: str) -> None:
         """Point a tag to a version."""
-        top, header = io.BytesIO(), tarfile.TarInfo("version")
+        if version not in self._images:
+            self._images[version] = self._import(version)
+        self._docker.run("tag", self._images[version], reference)
+        self._docker.run(f"--config={self._directory}", "push", reference)
+
+    def _import(self, version: str) -> str:
+        path, header = self._directory / "image.tar", tarfile.TarInfo("version")
+        path.write_bytes(rootfs())
         header.size = len(version)
-        with tarfile.open(fileobj=top, mode="w") as archive:
+        with tarfile.open(path, "a") as archive:
             archive.addfile(header, io.BytesIO(version.encode()))
-        layers = [rootfs(), top.getvalue()]
-        config = {
-            "architecture": self._architecture,
-            "os": "linux",
-            "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "1d"], "ExposedPorts": {"80/tcp": {}}},
-            "rootfs": {"type": "layers", "diff_ids": list(map(_digest, layers))},
-        }
-        manifest = {
-            "schemaVersion": 2,
-            "mediaType": f"{_MEDIA}.manifest.v1+json",
-            "config": self._add("config.v1+json", json.dumps(config).encode()),
-            "layers": [self._add("layer.v1.tar+gzip", gzip.compress(layer, 1, mtime=0)) for layer in layers],
-        }
-        self.objects[tag] = self.objects[str(self._add("manifest.v1+json", json.dumps(manifest).encode())["digest"])]
-
-    def _add(self, kind: str, content: bytes) -> dict[str, object]:
-        self.objects[_digest(content)] = (f"{_MEDIA}.{kind}", content)
-        return {"mediaType": f"{_MEDIA}.{kind}", "digest": _digest(content), "size": len(content)}
-
-
-class _Handler(BaseHTTPRequestHandler):
-    server: ImageRegistry
-
-    def handle(self) -> None:
-        """Refuse TLS at once, which Docker tries first."""
-        if self.connection.recv(1, socket.MSG_PEEK).isalpha():
-            super().handle()
-        else:
-            self.connection.recv(1 << 16)
-            self.wfile.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
-
-    def do_GET(self) -> None:
-        media_type, content = self.server.objects.get(self.path.rpartition("/")[2], ("text/plain", b""))
-        self.send_response(HTTPStatus.OK if content else HTTPStatus.NOT_FOUND)
-        self.send_header("Content-Type", media_type)
-        self.send_header("Content-Length", str(len(content)))
-        self.send_header("Docker-Content-Digest", _digest(content))
-        self.end_headers()
-        if self.command == "GET":
-            self.wfile.write(content)
-
-    def do_HEAD(self) -> None:
-        self.do_GET()
-
-    def log_message(self, *_arguments: object) -> None:
-        """Log nothing."""
+        self._docker.run("import", "--change=ENV PATH=/bin", str(path), f"published:{version}")
+        return f"published:{version}"
 
 
 @contextmanager
-def image_registry(netns: str, address: str, architecture: str) -> Iterator[ImageRegistry]:
-    """Serve at an address of a network namespace."""
-    with namespace(kernel.NETNS_DIR / netns) as descriptor:
-        registry = run_in_netns(descriptor, lambda: ImageRegistry(address, architecture))
-    thread = threading.Thread(target=registry.serve_forever)
-    thread.start()
-    with registry:
-        try:
-            yield registry
-        finally:
-            registry.shutdown()
-            thread.join()
+def image_registry(docker: Dockerd, address: str) -> Iterator[ImageRegistry]:
+    """Serve at an address of a daemon's host."""
+    program = release("trixie+registry", "make test-docker").root / "usr/bin/docker-registry"
+    with TemporaryDirectory(prefix="registry") as directory:
+        configuration = {
+            "version": 0.1,
+            "log": {"accesslog": {"disabled": True}},
+            "storage": {"inmemory": {}},
+            "http": {"addr": f"{address}:{PORT}"},
+            "auth": {"htpasswd": {"realm": "lab", "path": f"{directory}/htpasswd"}},
+        }
+        Path(directory, "htpasswd").write_text(f"{USER}:{_BCRYPT_HASH}\n")
+        Path(directory, "registry.yaml").write_text(json.dumps(configuration))
+        argv = [*docker.inside(), program, "serve", f"{directory}/registry.yaml"]
+        log = Path(directory, "log")
+        with log.open("w") as output, subprocess.Popen(argv, stdout=output, stderr=output) as server:
+            try:
+                probes.wait_for(log.read_text, lambda text: "listening on" in text, "no registry", READY_S)
+                yield ImageRegistry(docker, address, Path(directory))
+            finally:
+                server.terminate()

@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.lab.dockerd import SUITES, DockerHosts, docker_hosts
+from tests.lab.releases import release
 from tests.programs import UNPACKED, package_file, program
 from weave.lab import probes
 from weave.lab.names import underlay_address
@@ -39,6 +40,8 @@ class SshOperator:
         (plugins / "docker-compose").symlink_to(
             UNPACKED / SUITES[version] / "usr/libexec/docker/cli-plugins/docker-compose"
         )
+        buildx = release("sid+buildx", "make test-docker").root / "usr/libexec/docker/cli-plugins/docker-buildx"
+        (plugins / "docker-buildx").symlink_to(buildx)
         (directory / "bin/docker").symlink_to(program("docker"))
         subprocess.run([program("ssh-keygen"), "-qt", "ed25519", "-N", "", "-f", directory / "key"], check=True)
         aliases = (f"Host {name}\n HostName {underlay_address(n)}\n" for n, name in enumerate(self.targets, 1))

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.deploy.image_registry import PORT, ImageRegistry, image_registry
+from tests.deploy.image_registry import PASSWORD, USER, ImageRegistry, image_registry
 from tests.deploy.ssh_operator import CLASSIC, CONTAINERD, PROGRAMS, STORES, SshOperator, operated_hosts
 from tests.lab.dockerd import IMAGE, SUITES
 from tests.lab.world import LAB
-from weave.lab.names import namespace
 
 pytestmark = [*LAB, pytest.mark.needs(*PROGRAMS), pytest.mark.timeout(600)]
 SERVICE = {
@@ -38,9 +37,15 @@ def lab(request: pytest.FixtureRequest) -> Iterator[SshOperator]:
 
 @pytest.fixture
 def registry(lab: SshOperator) -> Iterator[ImageRegistry]:
-    architecture = lab.docker.run("version", "--format={{.Server.Arch}}")
-    with image_registry(namespace(lab.hosts.net.lab.name, lab.machine), lab.address, architecture) as server:
+    """Yield a private registry, to which the hosts are logged in."""
+    with image_registry(lab.docker, lab.address) as server:
+        log_in(lab, server)
         yield server
+
+
+def log_in(lab: SshOperator, registry: ImageRegistry) -> None:
+    """The hosts share root's home."""
+    lab.succeed(f"echo {PASSWORD} | ssh h1 docker login --username {USER} --password-stdin {registry.name}")
 
 
 def compose(lab: SshOperator, arguments: str, status: int = 0) -> str:
@@ -79,6 +84,7 @@ def test_a_build_sends_only_missing_layers_and_leaves_nothing(lab: SshOperator) 
     before = on_hosts(lab, "image", "ls", "-aq")
     lab.write_project({"web": {**SERVICE, "build": "."}})
     assert deploy(lab, "1") == ["2", "2"]
+    assert "buildkit" in lab.docker.run("history", "--format={{.Comment}}", "shop-web")
     assert (deploy(lab, "2"), read_versions(lab)) == (["1", "1"], ["2", "2"])
 
     containers = on_hosts(lab, "ps", "-aq")
@@ -90,13 +96,25 @@ def test_a_build_sends_only_missing_layers_and_leaves_nothing(lab: SshOperator) 
     assert (on_hosts(lab, "image", "ls", "-aq"), count_tags(lab, "shop-web")) == (before, [0, 0])
 
 
+def test_a_private_image_needs_a_login_on_the_host(lab: SshOperator, registry: ImageRegistry) -> None:
+    name = f"{registry.name}/private"
+    registry.publish(name, "1")
+    lab.write_project({"web": {**SERVICE, "image": name}})
+    lab.succeed(f"ssh h1 docker logout {registry.name}")
+    assert f"cannot pull {name}" in compose(lab, "up", status=1)
+    log_in(lab, registry)
+    compose(lab, "up")
+    assert read_versions(lab) == ["1", "1"]
+    compose(lab, "down")
+
+
 def test_a_release_pins_a_pulled_tag(lab: SshOperator, registry: ImageRegistry) -> None:
-    repository = f"{lab.address}:{PORT}/web"
+    repository = f"{registry.name}/web"
     services = {"web": {**SERVICE, "image": repository}}
-    registry.publish("latest", "1")
+    registry.publish(repository, "1")
     lab.write_project(services, hosts={"h1": ["web"]})
     compose(lab, "up")
-    registry.publish("latest", "2")
+    registry.publish(repository, "2")
     lab.write_project(services)
     compose(lab, "up")
     assert read_versions(lab) == ["1", "1"]
@@ -106,7 +124,7 @@ def test_a_release_pins_a_pulled_tag(lab: SshOperator, registry: ImageRegistry) 
     compose(lab, "rollback")
     assert (compose(lab, "up").count("no change"), read_versions(lab)) == (2, ["1", "1"])
 
-    registry.publish("latest", "3")
+    registry.publish(repository, "3")
     for host in lab.targets:
         compose(lab, f"--host {host} pull")
     compose(lab, "up")
@@ -116,11 +134,11 @@ def test_a_release_pins_a_pulled_tag(lab: SshOperator, registry: ImageRegistry) 
 
 
 def test_an_adopted_image_is_pinned_and_never_removed(lab: SshOperator, registry: ImageRegistry) -> None:
-    name = f"{lab.address}:{PORT}/adopted"
+    name = f"{registry.name}/adopted"
     lab.write_project({"web": {**SERVICE, "image": name}})
 
     def start_by_hand(host: str, version: str) -> None:
-        registry.publish("latest", version)
+        registry.publish(name, version)
         lab.succeed(f"ssh {host} docker compose -p shop --project-directory /srv/weave/shop -f - {UP} < compose.yaml")
 
     lab.succeed("for host in h1 h2; do ssh $host mkdir -p /srv/weave/shop; done")
@@ -133,7 +151,7 @@ def test_an_adopted_image_is_pinned_and_never_removed(lab: SshOperator, registry
     compose(lab, "up")
     assert on_hosts(lab, "ps", "-q") == containers
 
-    registry.publish("latest", "new")
+    registry.publish(name, "new")
     compose(lab, "up --pull")
     compose(lab, "down")
     for host, image in zip(lab.targets, images, strict=True):
