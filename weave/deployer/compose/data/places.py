@@ -118,7 +118,7 @@ def list_running(state: HostState) -> set[str]:
 
 
 def note_contents(places: Iterable[Place], contents: Mapping[str, str], writers: Collection[str]) -> set[Place]:
-    """Return places that know whether they were filled. `writers` are the services that may have emptied theirs."""
+    """Update `was_filled` of some places. `writers` are the services that may have emptied their own places."""
 
     def was_filled(place: Place) -> bool:
         content = contents.get(place.source, MISSING)

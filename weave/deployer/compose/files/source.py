@@ -95,9 +95,8 @@ class Source:
         """Return the values that Compose has for environment variables; raise `LocalError` if one is not set."""
         values = self.interpolate([f"${{{name}?a config or a secret needs it}}" for name in names])
         variables = dict(zip(names, values, strict=True))
-        if invalid := sorted(
-            name for name, value in variables.items() if "\ufffd" in value
-        ):  # Compose has replaced bytes
+        # Compose prints U+FFFD for an invalid byte.
+        if invalid := sorted(name for name, value in variables.items() if "\ufffd" in value):
             raise LocalError(f"the variable {invalid[0]} of a config or a secret is not UTF-8; use `file` for it")
         return variables
 
