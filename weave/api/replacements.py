@@ -5,8 +5,12 @@ from typing import TypedDict
 
 MAX_HOLD_S = 30
 """How long new connections wait for a successor. Traefik and most database drivers give up at about this time."""
+STABLE_S = 5
+"""How long a container without a health check must stay up. Compose's `monitor` has this default."""
 PLACEHOLDER_PREFIX = "hold:"
 """The prefix of the container id of the empty network namespace that has a replica's IPs during a hold."""
+EXIT_IP_IN_USE = 3
+"""The exit status of `weave replace --ip` if another service has taken the IP, so that no repetition can succeed."""
 
 
 class Order(StrEnum):

@@ -3,13 +3,14 @@
 import json
 import time
 from collections.abc import Collection, Mapping
+from http import HTTPStatus
 from itertools import batched
 from typing import cast
 
 import click
 
-from weave.api.client import Query, Unreachable
-from weave.api.replacements import Order, Phase, ReadinessReport, ReplacementReport
+from weave.api.client import Query, Refused, Unreachable
+from weave.api.replacements import EXIT_IP_IN_USE, Order, Phase, ReadinessReport, ReplacementReport
 from weave.cli.common import router_client
 from weave.cli.duration_type import Duration
 from weave.errors import EnvironmentFailure
@@ -51,21 +52,32 @@ def replace(
     reboot. With start-first, the router starts --new first, and stops a --new that fails. With stop-first, new
     connections wait until --new is ready. With recreate and move, they wait while you replace the drained --old.
     With manual, the default, start --new yourself; without --new, stop --old within 15 s.
+    With --ip, the exit status is 3 if another service has the IP.
     """
     if check:
         click.echo(json.dumps(_read_readiness(check)))
     elif ips:
         if old or not new:
             raise click.UsageError("--ip needs --new, and excludes --old")
-        _request("PUT", "ips", body={"new": new, "ip": list(ips), "detach": detach})
+        _inherit_ips(new, ips, detach=detach)
     elif release:
         _request("DELETE", "hold", query={"old": old})
     elif until:
-        _wait(old, "", _AWAITED_PHASES[until])
+        _wait(old, "", _AWAITED_PHASES[until], may_be_forgotten=True)  # a hook can outlast the result
     else:
         body = {"old": old, "new": new} | {key: value for key, value in settings.items() if value}
         report = cast("ReplacementReport", _request("PUT", body=body))
         _wait(report["Old"], report["New"], Phase if detach else (Phase.DRAINED, Phase.ENDED))
+
+
+def _inherit_ips(container: str, ips: Collection[str], *, detach: bool) -> None:
+    try:
+        _request("PUT", "ips", body={"new": container, "ip": list(ips), "detach": detach})
+    except Refused as exc:
+        if exc.status != HTTPStatus.CONFLICT:
+            raise
+        click.echo(exc, err=True)
+        raise SystemExit(EXIT_IP_IN_USE) from exc
 
 
 def _read_readiness(containers: Collection[str]) -> dict[str, ReadinessReport]:
@@ -75,11 +87,13 @@ def _read_readiness(containers: Collection[str]) -> dict[str, ReadinessReport]:
     return reports
 
 
-def _wait(old: str, new: str, phases: Collection[str]) -> None:
+def _wait(old: str, new: str, phases: Collection[str], *, may_be_forgotten: bool = False) -> None:
     """Wait until a replacement is in one of some phases, and raise its error. Without `new`, any successor matches."""
     while True:
         reports = cast("list[ReplacementReport]", _request("GET"))
         matches = [row for row in reports if row["Old"] == old and new in ("", row["New"])]
+        if not matches and may_be_forgotten:
+            return
         if not matches:
             raise EnvironmentFailure("the router has lost the record of the replacement; repeat the deployment")
         # An earlier attempt with another successor may have ended in the last minute.

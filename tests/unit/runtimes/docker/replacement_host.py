@@ -20,6 +20,7 @@ from weave.controllers.networks.previous_addresses import ReservationKind
 from weave.controllers.networks.registry import NetworkEntry
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import parse_address, parse_network
+from weave.net.model import Endpoint
 from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.client.engine import NoSuchObject
 from weave.runtimes.docker.containers.cache import ContainerCache
@@ -50,6 +51,7 @@ class Host:
     starts: list[str] = field(default_factory=list)
     ports: frozenset[int] = frozenset({80})
     """The ports on which any running container listens."""
+    remote_endpoints: list[Endpoint] = field(default_factory=list)
     is_nft_broken: bool = False
     is_serving: bool = True
     holds: hold.HoldRegistry = field(init=False)
@@ -135,7 +137,15 @@ class Host:
         home, handover = self.home, Handover(self.home.containers, self.networks)
         await home.store.commit([REPLACEMENTS.put(replacement.key, replacement) for replacement in stored])
         daemon = DockerDaemon(self, lambda: self.is_serving)  # type: ignore[arg-type]
-        environment = Environment(daemon, ContainerCache(daemon), handover, FeatureRows, lambda _: None, lambda _: {})
+        environment = Environment(
+            daemon,
+            ContainerCache(daemon),
+            handover,
+            FeatureRows,
+            lambda _: None,
+            lambda _: {},
+            lambda: self.remote_endpoints,
+        )
         self.holds = hold.HoldRegistry(home.store, handover, home.name_registrar, home.runtime_inventory)
         controller = ReplacementController(environment, home.store, self.holds, lambda _: None)
         await controller.load()

@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 import trio
 
-from tests.unit.runtimes.docker.replacement_host import PERMANENT_IP, docker_host, finish
+from tests.unit.runtimes.docker.replacement_host import LABELS, PERMANENT_IP, docker_host, finish
 from weave.api.errors import Conflict
 from weave.api.replacements import Order, Phase
-from weave.model.addresses import parse_address
+from weave.errors import EnvironmentFailure
+from weave.model.addresses import parse_address, parse_ip_interface
+from weave.net.model import Endpoint
 from weave.runtimes.docker.replacement.state import Replacement
 
 STOPPING = Replacement(
@@ -112,14 +114,16 @@ async def test_the_router_starts_the_new_container(monkeypatch, autojump_clock) 
         assert (host.names, host.list_ips("new")) == ({"new": "web"}, [{"10.32.0.5/24", "10.32.0.6/24"}])
 
 
-async def test_a_claim_outlasts_the_router_and_takes_the_ip_once_it_is_free(monkeypatch, autojump_clock) -> None:
+async def test_a_claim_outlasts_a_partition_and_the_router(monkeypatch, autojump_clock) -> None:
+    address = parse_ip_interface("10.32.0.40/24")
     async with docker_host(monkeypatch) as host:
-        await host.start("other", "other", "10.32.0.40/24")
+        host.remote_endpoints = [Endpoint("mac", (address,), "predecessor", "ethwe0", None, LABELS)]
         async with host.router() as controller:
-            await controller.inherit_ips("web", [parse_address("10.32.0.40")], waits=False)
+            with pytest.raises(EnvironmentFailure, match="has not released"):
+                await controller.inherit_ips("web", [address.ip])
         async with host.router() as controller:
             await trio.sleep(200)
-            assert controller.claims.pending == {"web": (parse_address("10.32.0.40"),)}
-            await host.stop("other")
+            assert controller.claims.pending == {"web": (address.ip,)}
+            host.remote_endpoints = []
             await controller.claims.wait("web")
         assert host.list_ips("old") == [{"10.32.0.5/24", "10.32.0.40/24"}]

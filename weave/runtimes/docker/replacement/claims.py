@@ -5,7 +5,7 @@ So the IP lacks an owner only for the time that gossip takes, and a claim outlas
 """
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Set
 
 import trio
 
@@ -16,6 +16,8 @@ from weave.controllers.stored_table import TEXT_KEY, InvalidRow, StoredTable
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
 from weave.model.addresses import IPAddress
+from weave.model.containers.labels import compose_service_of
+from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.replacement.switch import Environment
 from weave.system.concurrency import poll_until
 from weave.system.reconciler import Reconciler
@@ -46,7 +48,7 @@ class IpClaims:
         self._environment = environment
         self._handover = environment.handover
         self._conflicts: set[str] = set()
-        """The names whose last attempt has found an IP in use."""
+        """The names whose last attempt has found an IP in use by another service."""
         self._urgent_until = 0.0
 
     async def load(self) -> None:
@@ -64,7 +66,7 @@ class IpClaims:
         self.reconciler.trigger()
 
     async def wait(self, name: str) -> None:
-        """Wait for a claim. Give it up if another container has the IP, because a repetition would fail too."""
+        """Wait for a claim. Give it up if another service has the IP, because a repetition would fail too."""
         with trio.move_on_after(WAIT_S):
             await poll_until(lambda: name not in self.pending)
         if name not in self.pending:
@@ -74,7 +76,7 @@ class IpClaims:
             await self._remove(name)
             raise Conflict(f"{name} cannot get {ips}, which is in use; restart the clients that have cached the IP")
         raise EnvironmentFailure(
-            f"{name} has not got {ips}, because the IP's host does not answer; "
+            f"{name} has not got {ips}, because the IP's host has not released it; "
             "repeat the command when `weave status peers` lists that host"
         )
 
@@ -100,9 +102,10 @@ class IpClaims:
             address.ip for row in self._handover.list_attachments(container.container_id) for address in row.addresses
         }
         self._conflicts.discard(name)
-        if not own:
+        missing = set(ips) - own
+        if not own or self._has_predecessor(container, missing):
             return False
-        if not self._handover.networks.subnet_allocator.list_used_ips().isdisjoint(set(ips) - own):
+        if not self._handover.networks.subnet_allocator.list_used_ips().isdisjoint(missing):
             self._conflicts.add(name)
             return False
         try:
@@ -114,3 +117,11 @@ class IpClaims:
             if isinstance(exc, Conflict):
                 self._conflicts.add(name)
         return False
+
+    def _has_predecessor(self, container: DockerContainer, ips: Set[IPAddress]) -> bool:
+        """Return whether a replica on another host still has an IP. In a partition, that is the last known state."""
+        service = compose_service_of(container.labels)
+        return service is not None and any(
+            compose_service_of(endpoint.labels) == service and any(address.ip in ips for address in endpoint.addresses)
+            for endpoint in self._environment.list_remote_endpoints()
+        )

@@ -109,10 +109,10 @@ class ReplacementController:
             await poll_until(lambda: self._replacements[old_id].phase is Phase.ENDED)
 
     async def inherit_ips(self, id_or_name: str, ips: Collection[IPAddress], *, waits: bool = True) -> None:
-        """Give a running container the IPs of a predecessor on another host, as soon as they are free."""
+        """Give a container the IPs of a predecessor on another host, as soon as they are free."""
         container = await self._require_container(id_or_name)
-        if container is None or not container.is_running:
-            raise LocalError("name a new container that runs")
+        if container is None:
+            raise LocalError("name a new container")
         await self.claims.add(container.name, ips)
         if waits:
             await self.claims.wait(container.name)

@@ -23,6 +23,7 @@ def build_replacements(core: RouterCore, docker: DockerIntegration, services: Se
         report_rows=core.component_registry.report_rows,
         expedite_health_checks=services.backends.expedite_health_checks,
         read_check_results=services.backends.tracker.read_check_results,
+        list_remote_endpoints=core.link_manager.endpoints,
     )
     holds = HoldRegistry(core.state_store, handover, core.name_registrar, core.runtime_inventory)
     docker.ipam_driver.on_address_wanted.subscribe(holds.release_ip)

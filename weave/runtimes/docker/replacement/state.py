@@ -6,7 +6,7 @@
     move, or no new   draining ──> drained ────> ended
     no old            starting ──> ended
 
-Until the old container stops, a failure leads through `aborting` to `ended`. From then on, the router only finishes:
+Until the old container stops, a failure aborts the replacement. From then on, the router only finishes:
 the old version may not read the data of a successor that has started.
 """
 
@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from weave.api.replacements import Order, Phase, ReadinessReport, ReplacementReport
+from weave.api.replacements import STABLE_S, Order, Phase, ReadinessReport, ReplacementReport
 from weave.api.report import FeatureRows
 from weave.api.traffic.services import LABEL, ONE_OFF_LABEL, parse_service_label
 from weave.api.traffic.sites import SITE_LABEL, is_traefik_enabled
@@ -29,8 +29,6 @@ from weave.schema import BOOL, COUNT, IP, PORT, TEXT, Key, Record, list_of, map_
 
 REMOVED = Inspection(state="removed")
 MAX_GRACE_S = 600
-STABLE_S = 5
-"""How long a container without a health check must stay up. Compose's `monitor` has this default."""
 LISTEN_TIMEOUT_S = 120.0
 """How long a container without a health check may take to become ready."""
 HEALTH_TIMEOUT_S = 600.0
@@ -177,7 +175,7 @@ def _explain_unstable(container: Inspection, uptime_s: float) -> str:
 
 def ready_timeout_s(container: Inspection) -> float:
     """Return how long a running container may take to become ready."""
-    return HEALTH_TIMEOUT_S if container.health_status == "starting" else LISTEN_TIMEOUT_S
+    return HEALTH_TIMEOUT_S if container.health_status else LISTEN_TIMEOUT_S
 
 
 def evaluate_readiness(

@@ -16,6 +16,7 @@ from weave.controllers.networks.previous_addresses import CROWDED_FRACTION
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.runtimes.docker.client.daemon import DockerNetworkInfo
 from weave.runtimes.docker.containers.container import DockerContainer
 from weave.runtimes.docker.replacement import state
 from weave.runtimes.docker.replacement.hold import Hold, HoldRegistry
@@ -129,9 +130,7 @@ class StopFirstSwitch(Switch):
             return False
         for endpoint in old.endpoints:
             network = await environment.daemon.inspect_network(endpoint.network_id)
-            if network is None or (
-                network.uses_weave_ipam and not parse_options(network.options).allows_secondary_addresses
-            ):
+            if network is None or (network.uses_weave_ipam and not _allows_further_ips(network)):
                 return False
         subnets = filter(None, map(networks.subnet_allocator.find_subnet, old.addresses))
         return all(networks.previous_addresses.occupancy(subnet, ()) <= CROWDED_FRACTION for subnet in subnets)
@@ -226,3 +225,9 @@ class StopFirstSwitch(Switch):
     async def _abort(self) -> Phase:
         await self._hold.end()
         return await super()._abort()
+
+
+def _allows_further_ips(network: DockerNetworkInfo) -> bool:
+    """Return False also for a network with an `ip_range`, outside of which the operator assigns the IPs."""
+    has_range = any(pool.get("IPRange") for pool in network.ipam_pools)
+    return parse_options(network.options).allows_secondary_addresses and not has_range

@@ -5,7 +5,7 @@ Docker that is down, so a replacement also ends after a reboot. `stop_first.py` 
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,6 +18,7 @@ from weave.api.replacements import Order, Phase
 from weave.api.report import FeatureRows
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
+from weave.net.model import Endpoint
 from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.client.engine import START_DEADLINE_S, NoSuchObject
 from weave.runtimes.docker.containers.cache import ContainerCache
@@ -65,6 +66,8 @@ class Environment:
     expedite_health_checks: Callable[[str], None]
     read_check_results: Callable[[str], Mapping[str, bool]]
     """Returns whether a container passes the health check of each of its services."""
+    list_remote_endpoints: Callable[[], Iterable[Endpoint]]
+    """Returns the endpoints of all other hosts, also of those that are unreachable."""
 
     async def inspect(self, container_id: str) -> Inspection:
         """Inspect a container now, which may have been removed. A switch cannot wait for the debounce of the cache."""
