@@ -42,7 +42,7 @@ class Server(socketserver.ThreadingTCPServer):
 
 
 def request(path: str, connection: http.client.HTTPConnection) -> None:
-    started_at = time.monotonic()
+    started_at = time.time()
     try:
         connection.request("POST", "/", headers={"Host": SITE})
         response = connection.getresponse()
@@ -52,7 +52,7 @@ def request(path: str, connection: http.client.HTTPConnection) -> None:
         result = f"lost {type(error).__name__}"
     if result.startswith("lost") or not path.startswith("keep-alive:"):
         connection.close()
-    os.write(1, f"{path} {result} {time.monotonic() - started_at:.2f}\n".encode())
+    os.write(1, f"{path} {result} {time.time() - started_at:.2f} {started_at:.2f}\n".encode())
 
 
 def load(path: str) -> None:

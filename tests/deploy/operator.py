@@ -5,7 +5,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -55,9 +55,12 @@ class Operator:
         """Return the project's `.weave` on a host."""
         return self.hosts.docker[host].place / "srv/weave" / PROJECT / ".weave"
 
-    def write_project(self, placement: Mapping[str, list[str]], services: Mapping[str, object]) -> None:
+    def write_project(
+        self, placement: Mapping[str, list[str]], services: Mapping[str, object], volumes: Collection[str] = ()
+    ) -> None:
         """Write the project's Compose file."""
         project = {"name": PROJECT, "x-weave": {"hosts": placement}, "services": services}
+        project |= {"volumes": {name: {} for name in volumes}} if volumes else {}
         (self.directory / "compose.yaml").write_text(json.dumps(project))
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:

@@ -2,13 +2,14 @@
 
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 from tests.deploy.operator import PROJECT
 from tests.lab.dockerd import IMAGE, Dockerd
+from tests.sites.proxies import TRAEFIK, WEAVE_PROVIDER, mount_program
 from weave.lab import probes
 
 APP = Path(__file__).with_name("app.py")
@@ -27,6 +28,17 @@ def server(version: str, start_s: float = 1, **keys: object) -> dict[str, object
     return {"image": IMAGE, "volumes": MOUNTS, "command": command, "labels": labels, **keys}
 
 
+def proxy(path: Path, arguments: Sequence[str], *mounts: str) -> dict[str, object]:
+    """Return the Compose service of a reverse proxy in front of `web`, which runs a program of this machine."""
+    volumes = [*(option.removeprefix("--volume=") for option in mount_program(path)), *mounts]
+    return {"image": IMAGE, "command": [path.name, *arguments], "volumes": volumes, "depends_on": ["web"]}
+
+
+def traefik() -> dict[str, object]:
+    """Return the Compose service of a Traefik that serves the sites on port 80."""
+    return proxy(TRAEFIK, ("--global.checknewversion=false", "--entrypoints.web.address=:80", *WEAVE_PROVIDER))
+
+
 CLIENT = {"image": IMAGE, "volumes": MOUNTS, "command": ["sleep", "1d"]}
 
 
@@ -38,6 +50,8 @@ class Response(NamedTuple):
     text: str
     """The server's version, or the error."""
     seconds: float
+    started_at: float
+    """Unix time."""
 
 
 def count_lost(responses: Iterable[Response]) -> Counter[str]:
@@ -55,7 +69,8 @@ class Load:
 
     def _read(self) -> list[Response]:
         lines = self._daemon.call("exec", f"{PROJECT}-client-1", "cat", "/load").stdout.split("\n")[:-1]
-        return [Response(path, result == "lost", text, float(s)) for path, result, text, s in map(str.split, lines)]
+        rows = map(str.split, lines)
+        return [Response(path, result == "lost", text, *map(float, times)) for path, result, text, *times in rows]
 
     def wait_for_version(self, version: str) -> list[Response]:
         """Wait until all paths return only this version, and return the responses since the previous call."""
@@ -73,7 +88,7 @@ class Load:
 def send_load(daemon: Dockerd, *paths: str) -> Iterator[Load]:
     """Send requests on some paths, which `tests.deploy.app` describes."""
     client = f"{PROJECT}-client-1"
-    script = 'echo $$ > /pid; exec "$@" > /load'
+    script = 'echo $$ > /pid; exec "$@" >> /load'
     daemon.run("exec", "--detach", client, "sh", "-c", script, "sh", *PYTHON, "load", *paths)
     try:
         yield Load(daemon, paths)

@@ -103,6 +103,38 @@ def test_a_service_keeps_its_ip_and_its_requests_when_it_changes_hosts(operator:
     assert_one_serving_copy(operator)
 
 
+def list_ips(operator: Operator) -> set[str]:
+    script = "import socket; print(*socket.gethostbyname_ex('web')[2])"
+    return set(operator.hosts.docker["h1"].run("exec", "shop-client-1", PYTHON[0], "-Sc", script).split())
+
+
+def test_the_next_command_completes_a_move_of_two_replicas_that_a_partition_has_stopped(operator: Operator) -> None:
+    deploy(operator)
+    deploy(operator)
+    deploy(operator, scale=2)
+    ips = list_ips(operator)
+    write_release(operator, {"h2": [], "h1": ["web", "client"]}, scale=2)
+    with operator.start("up") as command:
+        assert any(line.startswith("h1: create web") for line in command.stdout)
+        operator.hosts.net.lab.cut("h1", "h2")
+        output = command.stdout.read()
+    operator.hosts.net.lab.heal()
+    assert (command.returncode, "has not released it" in output) == (1, True), output
+    operator.hosts.net.connected("h1", "h2")
+    assert "give web the IPs that it had on h2" in operator.run("up")
+    assert list_ips(operator) == ips
+
+
+def test_a_renamed_service_serves_until_its_successor_is_ready(operator: Operator) -> None:
+    old = deploy(operator)
+    with send_load(operator.hosts.docker["h1"], SERVICE_NAME) as load:
+        load.wait_for_version(old)
+        operator.write_project({"h2": ["app"], "h1": ["client"]}, {"app": server("renamed", 3), "client": CLIENT})
+        print(operator.run("up"))
+        assert not count_lost(load.wait_for_version("renamed"))
+    assert list_containers(operator) == ["shop-app-1 running"]
+
+
 def test_a_request_from_before_the_update_is_answered(operator: Operator) -> None:
     old = deploy(operator, stop_grace_period="60s")
     wget = ["exec", "shop-client-1", "wget", "-qO-", "http://web/20"]
@@ -238,6 +270,6 @@ def test_replicas_are_replaced_one_at_a_time(operator: Operator) -> None:
     with send_load(operator.hosts.docker["h1"], "web", SERVICE_NAME) as load:
         for scale in (2, 1, 1):
             version = write_release(operator, placement, scale=scale, ports=["80"])
-            assert "one drained replica at a time, because it publishes a port" in operator.run("up")
+            assert "another replica takes the connections while it restarts, but its published" in operator.run("up")
             assert not count_lost(load.wait_for_version(version))
     assert_one_serving_copy(operator)

@@ -40,6 +40,7 @@ IMAGES = {"store": {"/data"}, "store2": {"/other"}}
 """The volumes that images declare. The image `crash` exits with 1, `job` with 0, and `absent` cannot be pulled."""
 SITE = {"labels": {"weave.site": "shop.example.com 80"}, "networks": {"default": None}}
 """The keys of a service that the router replaces."""
+READY = {"Reason": "", "HasFailed": False, "Ports": []}
 
 
 class Killed(BaseException):
@@ -138,7 +139,9 @@ class MemoryHost:
         self.first_check = {"Findings": []} if runs_check else None
         peers = [{"Name": name} for name in self.world.hosts]
         report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": {"Entries": []}}
-        state = HostState(report | {"Endpoints": [], "Replacements": [], "PermanentIPs": {}}, "/srv/shop")
+        state = HostState(
+            report | {"Endpoints": [], "Replacements": [], "PermanentIPs": {}, "PendingIPs": {}}, "/srv/shop"
+        )
         record = parse_record(
             json.loads(self.record),
             self.name,
@@ -161,9 +164,15 @@ class MemoryHost:
     def read_contents(self, sources: Iterable[str], state: HostState) -> dict[str, str]:
         return {source: FILLED if state.resolve(source) in self.disk else MISSING for source in sources}
 
-    def list_containers(self) -> list[Container]:
+    def list_containers(self, *, asks_router: bool = False) -> list[Container]:
         self.world.tick()
-        return list(self.containers.values())
+        return [replace(row, readiness=READY if asks_router else None) for row in self.containers.values()]
+
+    def inherit_ips(self, service: str, _ips: Mapping[str, Sequence[str]], *, waits: bool) -> None:
+        self.world.tick()
+
+    def release_holds(self, _container_ids: Collection[str]) -> None:
+        self.world.tick()
 
     def validate(self, release: Release) -> dict[str, str]:
         return {name: hash_service(definition) for name, definition in release.services.items()}
@@ -214,7 +223,7 @@ class MemoryHost:
             self.world.events.append(f"{self.name}: remove {name}")
             del self.containers[name]
 
-    def stop(self, services: Collection[str]) -> None:
+    def stop(self, services: Collection[str], _held: Collection[str]) -> None:
         self._set_status(services, "exited", "stop")
 
     def restart(self, services: Collection[str], _container_ids: Collection[str]) -> None:
@@ -238,7 +247,7 @@ class MemoryHost:
         self.world.tick()
         old = self.containers.get(name)
         self._start_service(number, name, is_forced=old is not None and old.id in update.outdated)
-        has_failed = update.method is not Method.STOP_FIRST and not self.containers[name].is_working
+        has_failed = not update.skips_readiness and not self.containers[name].is_working
         if has_failed and update.method is Method.START_FIRST:
             self.containers[name] = old
         self.last_started = list(self.containers.values())

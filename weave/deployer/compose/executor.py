@@ -39,7 +39,6 @@ from weave.deployer.compose.planning.steps import (
     Upload,
     WriteRecords,
 )
-from weave.deployer.compose.planning.updates import Method, Update
 from weave.deployer.compose.project import Model, Project
 from weave.deployer.compose.recorder import Recorder
 from weave.deployer.compose.state import HostState
@@ -166,17 +165,28 @@ class Executor:
         self._hosts[host].remove(self._define(host, services), drained, removes_networks=is_vacated)
 
     def _hand_over(self, step: Handover) -> None:
-        host, permanent_ips = self._hosts[step.host], self._states[step.origin].report["PermanentIPs"]
-        for container in host.list_containers():
-            if container.service == step.service and container.is_working and container.name in permanent_ips:
-                host.inherit_ips(container, permanent_ips[container.name])
+        """Claim the IPs before the origin gives them up, so that they lack an owner only while gossip spreads."""
+        host = self._hosts[step.host]
+        ips = step.assign_ips(host.list_containers())
+        _defer_interrupt()
+        if step.predecessors:
+            host.inherit_ips(step.service, ips, waits=False)
+            if step.removes:
+                self._remove(step.origin, [step.service], step.predecessors)
+            else:
+                self._hosts[step.origin].release_holds(step.predecessors)
+        elif step.removes:
+            self._remove(step.origin, [step.service])
         _allow_interrupt()
+        host.inherit_ips(step.service, ips, waits=True)
 
     def _move(self, move: Move) -> None:
         _allow_interrupt()
         mover = Mover(move, self._hosts, self._states)
         stopped = self._define(move.origin, mover.old_services) if mover.old_services else {}
-        mover.copy(self._plan.releases[move.host], stopped)
+        handovers = [step for step in self._plan.steps if isinstance(step, Handover) and step.origin == move.origin]
+        held = [container for step in handovers if step.service in stopped for container in step.predecessors]
+        mover.copy(self._plan.releases[move.host], stopped, held)
         if move.origin:
             _defer_interrupt()
             if stopped:
@@ -228,8 +238,9 @@ class Executor:
             if (without_hooks := step.release.without_pre_start()) != step.release:
                 host.upload(step.number, pack_release(without_hooks, {}))
             if step.update is not None:  # Compose would give the successors other names, and so other IPs
-                reversal = Update(Method.STOP_FIRST, outdated=failed, keeps_names=step.update.keeps_names)
-                host.replace(step.number, step.service, step.release.scale_of(step.service), reversal)
+                host.replace(
+                    step.number, step.service, step.release.scale_of(step.service), step.update.reverse(failed)
+                )
             if services := [*([step.service] if step.update is None else []), *step.followers]:
                 host.start(step.number, services, recreated=services)
             self._await(step.host, {step.service: Goal.SETTLED})
@@ -264,11 +275,12 @@ class Executor:
         _allow_interrupt()
         host = self._hosts[name]
         restarts = {container.id: container.restarts for container in self._states[name].containers}
+        asks_router = self._states[name].has_current_router
         begin = time.monotonic()
         failing_since: dict[str, float] = {}
         with host.ssh.show_progress(f"wait for {', '.join(goals)}"):
             while True:
-                containers = [container for container in host.list_containers() if container.service in goals]
+                containers = [row for row in host.list_containers(asks_router=asks_router) if row.service in goals]
                 self._require_containers(name, goals.keys() - {container.service for container in containers})
                 now, is_ready = time.monotonic(), True
                 for container in containers:

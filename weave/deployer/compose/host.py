@@ -60,7 +60,6 @@ MAX_PATHS_PER_COMMAND = 250
 _VALIDATE = load_script("project") + 'DIRECTORY=$1; compose - config --hash "*"'
 _PROBE = load_script("project") + load_script("probe") + 'probe "$@"'
 _UNLOCK = 'cd "$1/.weave"; [ "$(cat lock)" != "$2" ] || rm -f lease'
-_STOP = 'compose - stop -- "$@"'
 _CHECK = "weave check --wait 1s --json"
 
 
@@ -100,14 +99,17 @@ class ProjectHost:
         self._directory = state.directory
         return replace(state, contents={**state.contents, **self._probe(_list_inner_probes(desired, state), state)})
 
-    def list_containers(self) -> list[Container]:
+    def list_containers(self, *, asks_router: bool = False) -> list[Container]:
         """Return the project's containers, except those of `docker compose run`. This also renews the lease."""
         step = "list the containers"
-        sections = self._read_sections(step, load_script("list_containers"), self._name, self._owner)
+        sections = self._read_sections(step, load_script("list_containers"), self._name, self._owner, "1" * asks_router)
         releases = list_container_releases(self.ssh.parse_json(step, sections["data.json"] or "{}"))
         rows = self.ssh.parse_json(step, sections["containers"])
+        readiness = self.ssh.parse_json(step, sections.get("readiness") or "{}")
         return [
-            replace(container, release=releases.get(container.id, container.release))
+            replace(
+                container, release=releases.get(container.id, container.release), readiness=readiness.get(container.id)
+            )
             for container in (parse_container(row, float(sections["now"])) for row in rows)
         ]
 
@@ -201,26 +203,30 @@ class ProjectHost:
 
     def replace(self, number: int, service: str, scale: int, update: Update) -> None:
         """Replace the containers of a service with those of a release, one at a time."""
-        options = (str(scale), update.method, str(update.monitor_s or ""), "1" * update.keeps_names)
+        options = (str(scale), update.method, str(update.monitor_s or ""), " ".join(update.list_router_options()))
         containers = (" ".join(update.surplus), " ".join(update.outdated))
         self._perform(f"replace {service}", load_script("replace"), str(number), service, *options, *containers)
 
-    def inherit_ips(self, container: Container, ips: Sequence[str]) -> None:
-        """Add the IPs of a removed container. If an IP is in use, a repetition would fail too, so this only warns."""
-        step = f"give {container.name} the IP {', '.join(ips)}"
-        options = (f"--ip={ip}" for ip in ips)
-        script = 'weave replace "$@" || echo "restart the clients that have cached the IP, such as nginx"'
-        result = self._run_step(step, script, f"--new={container.id}", *options, is_announced=True)
-        self.ssh.say(self.ssh.require_success(step, result).stdout)
+    def inherit_ips(self, service: str, ips: Mapping[str, Sequence[str]], *, waits: bool) -> None:
+        """Let containers claim IPs, by container ID. With `waits`, fail unless the other host releases the IPs."""
+        step = f"give {service} its IPs"
+        pairs = (argument for container_id, own in ips.items() for argument in (container_id, " ".join(own)))
+        self.ssh.say(self.run_step(step, load_script("hand_over"), "" if waits else "--detach", *pairs))
+
+    def release_holds(self, container_ids: Collection[str]) -> None:
+        """Stop holding the SYNs to some containers, and release the IPs of those that have stopped."""
+        self.run_step("end the hold", 'for id; do weave replace --release --old "$id"; done', *container_ids)
 
     def remove(self, services: Mapping[str, Model], drained: Collection[str], *, removes_networks: bool) -> None:
         """Drain some containers, and remove some services. The definitions supply the hooks and the order."""
         arguments = ("1" * removes_networks, " ".join(drained), *services)
         self._perform(f"stop {', '.join(services)}", load_script("remove"), *arguments, stdin=_format_hooks(services))
 
-    def stop(self, services: Mapping[str, Model]) -> None:
-        """Stop some services, and keep their containers."""
-        self._perform(f"stop {', '.join(services)}", _STOP, *services, stdin=_format_hooks(services))
+    def stop(self, services: Mapping[str, Model], held: Collection[str]) -> None:
+        """Stop some services, and keep their containers. The new connections of the `held` containers wait."""
+        self._perform(
+            f"stop {', '.join(services)}", load_script("stop"), " ".join(held), *services, stdin=_format_hooks(services)
+        )
 
     def restart(self, services: Collection[str], container_ids: Collection[str]) -> None:
         """Start the stopped containers of some services."""
@@ -305,7 +311,7 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
 
     directory, digests = sections["directory"].rstrip("/"), sections.get("digests", "").split()
     now = float(sections["now"])
-    report = load("report")
+    report, readiness = load("report"), json.loads(sections.get("readiness") or "{}")
     if "Replacements" not in report:
         raise EnvironmentFailure(
             f"{host}: the router (weave {report['Version']}) does not manage Docker's containers; "
@@ -315,7 +321,9 @@ def _parse_state(host: str, sections: Mapping[str, str], probes: Sequence[tuple[
         report=report,
         directory=directory,
         home=sections["home"],
-        containers=[parse_container(row, now) for row in load("containers")],
+        containers=[
+            replace(parse_container(row, now), readiness=readiness.get(row["Id"])) for row in load("containers")
+        ],
         last_started=[parse_container(row, now) for row in json.loads(sections.get("started.json") or "[]")],
         releases=_parse_releases(sections),
         digests=frozenset(digests),

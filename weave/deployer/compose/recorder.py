@@ -9,6 +9,7 @@ from weave.deployer.compose.data.local_registry import LocalRegistry
 from weave.deployer.compose.data.moves import Move
 from weave.deployer.compose.history import Command, Outcome, truncate
 from weave.deployer.compose.host import ProjectHost, in_parallel
+from weave.deployer.compose.planning.handovers import list_replica_ips
 from weave.deployer.compose.planning.plan import Plan
 from weave.deployer.compose.planning.steps import Stage
 from weave.deployer.compose.release import as_path
@@ -70,7 +71,7 @@ class Recorder:
             digests = state.digests | plan.releases[host].digests | state.checksums.keys()
             checksums = {digest: value for digest, value in state.record.checksums.items() if digest in digests}
             record = replace(state.record, history=history, tags=tags, checksums=checksums)
-            self._set(host, replace(record, host=host, files=state.deployed_files))
+            self._set(host, replace(record, host=host, files=state.deployed_files, replica_ips=list_replica_ips(state)))
 
     def _record_uploaded(self, plan: Plan) -> None:
         """A host without a record counts as rebuilt, so no copy may have an approved place of it any earlier."""
@@ -145,7 +146,7 @@ def _make_current(plan: Plan, host: str, state: HostState) -> Record:
     record, release = state.record, plan.releases[host]
     if not release.services:
         attributes = state.attributes if plan.entry.command is Command.DOWN else {}
-        return replace(record, current=None, attributes=attributes, checksums={}, arrivals={})
+        return replace(record, current=None, attributes=attributes, checksums={}, arrivals={}, replica_ips={})
     facts = [release.facts[name] for name in release.active]
     copied = {state.resolve(as_path(source)) for service in facts for source in service["copied"].values()}
     files = {as_path(source): file["sha256"] for service in facts for source, file in service["files"].items()}
@@ -156,4 +157,5 @@ def _make_current(plan: Plan, host: str, state: HostState) -> Record:
         files={**record.files, **files},
         attributes={},
         arrivals={name: record.arrivals.get(name, plan.number) for name in release.active},
+        replica_ips={},
     )

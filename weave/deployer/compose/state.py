@@ -10,6 +10,7 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Any, NamedTuple
 
+from weave.api.replacements import ReadinessReport
 from weave.api.report import Report
 from weave.deployer.compose.files.host_file import COPIES
 from weave.deployer.compose.history import Entry, History, Outcome, merge, parse_history
@@ -103,6 +104,8 @@ class Record:
     """The sources that a move has left or filled. Each is a retired copy while the registry has no place in it."""
     arrivals: Mapping[str, int] = field(default_factory=dict)
     """The release that has brought each service to this host."""
+    replica_ips: Mapping[str, Sequence[Sequence[str]]] = field(default_factory=dict)
+    """The permanent IPs of each replica of each service, from the start of a rollout until all IPs have moved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +132,13 @@ class Container:
     """The release that has created the container."""
     bind_sources: tuple[str, ...] = ()
     declared_volumes: frozenset[str] = frozenset()
+    readiness: ReadinessReport | None = None
+    """The router's verdict, if it was asked."""
+
+    @property
+    def is_server(self) -> bool:
+        """Return whether the container listens on a TCP port of a weave network, or its predecessor did."""
+        return bool(self.readiness and self.readiness["Ports"])
 
     @property
     def copies(self) -> set[str]:
@@ -158,6 +168,8 @@ class Image(NamedTuple):
     """Empty if Docker hides the layers and the configuration; see `unify_images`."""
     references: tuple[str, ...] = ()
     """The tags and the registry digests."""
+    healthcheck: Model | None = None
+    """The image's health check, in the keys of Compose; None if Docker hides the configuration."""
 
 
 class LedgerEntry(NamedTuple):
@@ -254,6 +266,11 @@ class HostState:
     def get_release(self, number: int | None) -> Release:
         """Return a stored release, or else an empty one."""
         return Release() if number is None else self.releases.get(number, Release())
+
+    @property
+    def has_current_router(self) -> bool:
+        """Return False for a router of 4.0.0, which neither holds connections nor reports readiness."""
+        return "PendingIPs" in self.report
 
     def containers_of(self, service: str) -> list[Container]:
         """Return the containers of a service."""
@@ -366,7 +383,8 @@ def parse_record(document: Model, host: str, state: HostState) -> Record:
             return _add_history(record, state, previous, pending, verified or ())
         containers = {container_id: Origin(*row) for container_id, row in document["containers"].items()}
         history = parse_history(document["history"])
-        return replace(record, history=history, containers=containers, checksums=document["checksums"])
+        further = {key: document[key] for key in ("checksums", "replica_ips")}
+        return replace(record, history=history, containers=containers, **further)
     if not document:
         return Record()
     places = tuple(
@@ -414,5 +432,5 @@ def list_container_releases(document: Model) -> dict[str, int | None]:
 def format_record(record: Record) -> dict[str, Any]:
     """Return `data.json`. `record` has only keys that weave 4.0.0 accepts, so its data guard survives a rollback."""
     fields = asdict(record)
-    further = {key: fields.pop(key) for key in ("history", "containers", "checksums")}
+    further = {key: fields.pop(key) for key in ("history", "containers", "checksums", "replica_ips")}
     return {"record": fields, **further, "history": list(further["history"].values())}

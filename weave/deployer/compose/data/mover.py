@@ -50,8 +50,11 @@ class Mover:
         old, _ = self._survey()
         return replace(self._move, sizes={source: old.sources[source].size_bytes for source in self._move.outermost})
 
-    def copy(self, release: Release, definitions: Mapping[str, Model]) -> None:
-        """Stop the services, and give the destination a verified copy. After a failure, start the services again."""
+    def copy(self, release: Release, definitions: Mapping[str, Model], held: Collection[str]) -> None:
+        """Stop the services, and give the destination a verified copy. After a failure, start the services again.
+
+        The origin keeps the IPs of the `held` containers for their successors.
+        """
         with self._renew_leases():
             old, new = self._survey()
             pairs = {source: (old.sources[source], new.sources[source]) for source in self._move.outermost}
@@ -59,14 +62,14 @@ class Mover:
                 self._host.data.create_volume(name, _list_labels(release, name))
             try:
                 if self._origin is not None and self._containers:
-                    self._origin.stop(definitions)
+                    self._origin.stop(definitions, held)
                 for source, (original, copy) in pairs.items():
                     self._stage(source, original, copy.path)
                 self._require_stopped()
                 for source, (original, copy) in pairs.items():
                     self._host.data.install(original, copy.path, self._name_aside(source, copy))
             except EnvironmentFailure, KeyboardInterrupt:
-                self._undo([copy.path for _, copy in pairs.values()])
+                self._undo([copy.path for _, copy in pairs.values()], held)
                 raise
 
     def explain_retired(self) -> None:
@@ -114,12 +117,13 @@ class Mover:
         is_whole_volume = not is_path(source) and "/" not in source
         return f"{source if is_whole_volume else copy.path}.retired-{time.strftime('%Y%m%d-%H%M%S')}"
 
-    def _undo(self, paths: Collection[str]) -> None:
+    def _undo(self, paths: Collection[str], held: Collection[str]) -> None:
         """Do what each host still allows. The caller reports the first failure."""
         ids = [container.id for container in self._containers if container.is_live]
         if self._origin is not None and ids:
             with _print_failure():
                 self._origin.restart(self.old_services, ids)
+                self._origin.release_holds(held)
         with _print_failure():
             self._host.data.discard(paths)
 

@@ -62,7 +62,14 @@ def parse_image(row: Model) -> Image:
         content=hashlib.sha256(json.dumps(identity, sort_keys=True).encode()).hexdigest()[:16],
         layers=tuple(layers),
         references=(*(row.get("RepoTags") or ()), *(row.get("RepoDigests") or ())),
+        healthcheck=_parse_healthcheck(config.get("Healthcheck") or {}) if layers else None,
     )
+
+
+def _parse_healthcheck(check: Model) -> Model:
+    keys = {"Interval": "interval", "StartPeriod": "start_period", "StartInterval": "start_interval"}
+    durations = {key: f"{check[field] // 1_000_000}ms" for field, key in keys.items() if check.get(field)}
+    return durations | ({"test": check["Test"]} if check.get("Test") else {})
 
 
 def unify_images(states: Mapping[str, HostState]) -> dict[str, dict[str, Image]]:

@@ -1,4 +1,4 @@
-"""Decide whether the containers of a deployment work. No I/O."""
+"""Decide whether the containers of a deployment have reached their goals. The router defines "ready". No I/O."""
 
 from collections.abc import Set
 from dataclasses import dataclass
@@ -6,10 +6,8 @@ from enum import Enum, auto
 
 from weave.api.diagnosis.check import CheckReport, FindingReport
 from weave.api.diagnosis.severity import BROKEN
+from weave.api.replacements import STABLE_S
 from weave.deployer.compose.state import Container
-
-STABLE_S = 5.0
-"""How long a container without a health check must run to count as working. Compose's `monitor` has this default."""
 
 
 class Goal(Enum):
@@ -52,8 +50,13 @@ def evaluate(container: Container, goal: Goal, earlier_restarts: int = 0) -> Ver
         return Verdict(failure="has crashed, and was restarted")
     if goal is Goal.HEALTHY and not container.health:
         return Verdict(failure="has no health check")
-    is_stable = container.health == "healthy" if container.health else (container.uptime_s or 0) >= STABLE_S
-    return Verdict(is_ready=is_stable and goal is not Goal.COMPLETED)
+    if goal is Goal.COMPLETED:
+        return Verdict()
+    if container.readiness is None:  # the router is not yet upgraded, and has replaced no container
+        return Verdict(container.health == "healthy" if container.health else (container.uptime_s or 0) >= STABLE_S)
+    if container.readiness["HasFailed"]:
+        return Verdict(failure=container.readiness["Reason"], may_recover=goal is not Goal.WORKING)
+    return Verdict(is_ready=not container.readiness["Reason"])
 
 
 def fails_deployment(finding: FindingReport) -> bool:

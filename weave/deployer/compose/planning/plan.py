@@ -41,7 +41,14 @@ from weave.deployer.compose.planning.steps import (
     Upload,
     WriteRecords,
 )
-from weave.deployer.compose.planning.updates import Method, Update, add_start_intervals, plan_addition, plan_update
+from weave.deployer.compose.planning.updates import (
+    Method,
+    Update,
+    add_start_intervals,
+    can_overlap,
+    plan_addition,
+    plan_update,
+)
 from weave.deployer.compose.project import Model, add_dependencies
 from weave.deployer.compose.release import Release, as_path, list_jobs
 from weave.deployer.compose.state import Container, HostState, Place, Registry, merge_histories
@@ -369,6 +376,8 @@ class _Planner:
                 updated.add(name)
             if update is not None and self._has_changed_network(host):
                 update = Update(Method.COMPOSE, "a network changes")
+            if update is not None and update.method not in (Method.COMPOSE, Method.ADD):
+                preconditions.require_current_router(host, self._states[host], f"replace {name}")
             if update is not None and (change.replaces or update.method is not Method.COMPOSE):
                 yield (host, name), replace(change, update=update)
 
@@ -506,14 +515,17 @@ class _Planner:
         for handover in list_handovers(name, self._releases, self._states):
             if handover.host != host or name in self._jobs:
                 continue
-            if name in departed[handover.origin]:
+            for involved in (handover.origin, host):
+                preconditions.require_current_router(involved, self._states[involved], f"move {name}")
+            removes = name in departed[handover.origin]
+            if removes:
                 departed[handover.origin].remove(name)
-                yield replace(self._remove(handover.origin, [name]), must_continue=True)
-            yield handover
+            yield replace(handover, removes=removes)
 
     def _remove(self, host: str, names: Sequence[str]) -> Remove:
         state = self._states[host]
         staying = [name for name in names if any(name in services for services in self._placement.values())]
+        staying += [name for name in names if name not in staying and self._may_be_renamed(host, name)]
         serving = [row.id for name in staying for row in state.containers_of(name) if row.is_working]
         return Remove(host, tuple(names), drained=tuple(serving))
 
@@ -567,8 +579,13 @@ class _Planner:
         return bool(self._guard.list_places(host, name))
 
     def _may_conflict(self, host: str, name: str) -> bool:
-        """Return False for a departed service that can serve until another host has taken it over."""
+        """Return False for a departed service that can serve until another host or another service has taken over."""
         old = self._states[host].current.services.get(name)
         is_moving = any(name in release.active for release in self._releases.values())
         is_exclusive = old is None or old.keys() & {"ports", "container_name", "network_mode"}
-        return not is_moving or bool(is_exclusive) or self._has_data(host, name)
+        return not (is_moving or self._may_be_renamed(host, name)) or bool(is_exclusive) or self._has_data(host, name)
+
+    def _may_be_renamed(self, host: str, name: str) -> bool:
+        """Return whether a departed server may have a successor among the services that this plan starts."""
+        has_successor = any(change != _KEEP for change in self._changes.values())
+        return has_successor and not self._has_changed_network(host) and can_overlap(name, self._states[host])

@@ -76,6 +76,15 @@ def _select_on_bridges(project: Project, services: Sequence[str], bridges: set[s
     return [service for networks, service in examples.items() if networks & bridges]
 
 
+def require_current_router(host: str, state: HostState, action: str) -> None:
+    """Raise `LocalError` if a host's router is too old for an action."""
+    if not state.has_current_router:
+        raise LocalError(
+            f"the router of {host} is too old to {action}. Nothing was changed; to upgrade it, run: "
+            f"weave provision {host}"
+        )
+
+
 def require_sources(
     host: str, release: Release, service: str, state: HostState, local_paths: Mapping[str, LocalPath]
 ) -> None:

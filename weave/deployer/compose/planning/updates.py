@@ -1,11 +1,12 @@
 """Decide how the containers of a service are replaced. No I/O.
 
-Sites, the backends of services, and services with `deploy.update_config.order` are replaced one container at a time,
-with the router's help. Compose recreates all other services: two schedulers at once, for example, can do harm.
+The router replaces each service that listens, and each site or backend of a service. Only sites, backends and services
+with `order: start-first` run twice for a moment: two schedulers at once, for example, can do harm. Compose recreates
+all other services without the router.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import ceil
@@ -15,7 +16,8 @@ from weave.api.traffic.sites import SITE_LABEL
 from weave.deployer.compose.data import places
 from weave.deployer.compose.project import Model
 from weave.deployer.compose.release import Release
-from weave.deployer.compose.state import HostState
+from weave.deployer.compose.state import Container, HostState
+from weave.deployer.compose.support import list_unknown_keys
 from weave.model.go_booleans import FALSE
 
 DEFAULT_MONITOR_S = 2
@@ -30,14 +32,13 @@ DOCKER_INTERVAL = "30s"
 _SECONDS_BY_UNIT = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 _EXCLUSIVE_KEYS = {
     "ports": "publishes a port",
-    "container_name": "has a container_name",
     "mac_address": "has a static address",
     "devices": "uses a device",
     "gpus": "uses a device",
     "volumes_from": "mounts the volumes of another container",
-    "post_start": "has a hook",
-    "pre_stop": "has a hook",
 }
+_TRAEFIK_RULE = re.compile(r"traefik\.\w+\.routers\..+\.rule")
+_START_HOOKS = ("pre_start", "post_start")
 _STATIC_ADDRESS_KEYS = ("ipv4_address", "ipv6_address", "mac_address", "link_local_ips")
 _NAMESPACE_KEYS = ("network_mode", "pid", "ipc")
 
@@ -46,9 +47,9 @@ class Method(StrEnum):
     """How a container is replaced."""
 
     START_FIRST = "start-first"
-    DRAIN_FIRST = "drain-first"
-    """Stop-first, while another replica serves: drain the old container, and keep the new one on standby."""
     STOP_FIRST = "stop-first"
+    RECREATE = "recreate"
+    """Compose recreates all containers of the host at once, and the router holds their new connections."""
     ADD = "add"
     """No container is replaced. Further replicas stay on standby until they are ready."""
     COMPOSE = "compose"
@@ -68,16 +69,37 @@ class Update:
     """The IDs of the containers to remove first, such as the remains of an interrupted update."""
     monitor_s: int = 0
     """How long the first new container must serve before its predecessor stops."""
-    keeps_names: bool = True
+    has_start_hook: bool = False
+    skips_readiness: bool = False
+    """The successor of a stopped container may need a service that starts later, so the router does not wait."""
+    has_other_replica: bool = False
+    """A replica serves while a container is stopped."""
+    publishes_ports: bool = False
 
     def describe(self, service: str) -> str:
-        """Return a line of the printed plan."""
+        """Return the lines of the printed plan: the method, and what clients will notice."""
         if self.method is Method.START_FIRST:
             return f"replace {service} start-first"
         if self.method is Method.ADD:
             return f"keep the new {service} on standby until it is ready"
-        replicas = ", one drained replica at a time" if self.method is Method.DRAIN_FIRST else ""
-        return f"replace {service} stop-first{replicas}, because {self.reason}"
+        return f"replace {service} stop-first, because {self.reason}\n{service}: {self._describe_effect()}"
+
+    def _describe_effect(self) -> str:
+        if self.method is Method.COMPOSE:
+            return "connections are refused while it restarts"
+        effect = "another replica takes the connections" if self.has_other_replica else "connections wait"
+        refusal = ", but its published ports refuse connections" if self.publishes_ports else ""
+        return f"{effect} while it restarts{refusal}"
+
+    def list_router_options(self) -> list[str]:
+        """Return the options of `weave replace` that apply to each container."""
+        flags = {"--start-hook": self.has_start_hook, "--skip-readiness": self.skips_readiness}
+        return [flag for flag, is_set in flags.items() if is_set]
+
+    def reverse(self, failed: Collection[str]) -> Update:
+        """Return the update that replaces the failed containers of this update."""
+        method = Method.RECREATE if self.method is Method.RECREATE else Method.STOP_FIRST
+        return replace(self, method=method, outdated=tuple(failed), surplus=())
 
 
 def plan_update(
@@ -88,29 +110,54 @@ def plan_update(
     `is_forced` marks all containers as outdated. `is_first` means that no other host gets the release earlier.
     """
     state, service = states[host], release.services[name]
-    config = service.get("deploy", {}).get("update_config", {})
-    containers = state.containers_of(name)
     if not release.scale_of(name) or not _is_replaced_by_router(name, release, state):
         return None
-    if reason := next(_list_reasons_for_compose(name, release, state), ""):
-        return Update(Method.COMPOSE, reason)
+    if not _has_weave_network(name, release, state):
+        return Update(Method.COMPOSE, "it has no weave network of its own")
+    method, reason = _choose_method(name, release, state)
+    outdated, surplus = _select_containers(name, release, state, is_forced=is_forced)
+    if method is Method.RECREATE and outdated:
+        outdated = tuple(row.id for row in state.containers_of(name) if row.id not in surplus)
+    if method is Method.START_FIRST:
+        config = _read_update_config(service)
+        monitor_s = _parse_duration(config["monitor"]) if "monitor" in config else DEFAULT_MONITOR_S
+        return Update(method, "", outdated, surplus, monitor_s=min(ceil(monitor_s), MAX_MONITOR_S) if is_first else 0)
+    serving = {row.id for other in states.values() for row in other.containers_of(name) if _is_serving(row)}
+    stopped_at_once = outdated if method is Method.RECREATE else outdated[:1]
+    return Update(
+        method=method,
+        reason=reason,
+        outdated=outdated,
+        surplus=surplus,
+        has_start_hook=any(service.get(key) for key in _START_HOOKS),
+        skips_readiness=not serving or any(name in release.list_owners(other) for other in release.active),
+        has_other_replica=bool(serving.difference(stopped_at_once, surplus)),
+        publishes_ports=bool(service.get("ports") or state.current.services.get(name, {}).get("ports")),
+    )
+
+
+def _is_serving(container: Container) -> bool:
+    return container.is_working and container.health != "starting"
+
+
+def _choose_method(name: str, release: Release, state: HostState) -> tuple[Method, str]:
+    if reason := next(_list_reasons_to_recreate(name, release, state), ""):
+        return Method.RECREATE, reason
+    if reason := next(_list_reasons_to_stop_first(name, release, state), ""):
+        return Method.STOP_FIRST, reason
+    return Method.START_FIRST, ""
+
+
+def _select_containers(
+    name: str, release: Release, state: HostState, *, is_forced: bool
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the IDs of the outdated containers, and of the surplus containers."""
+    containers = state.containers_of(name)
     # A stopped replica is not worth its IP, and Compose would start it together with a new container.
     ranked = sorted(containers, key=lambda row: (not row.is_working, not state.is_verified(row), row.name))
     kept = [row for row in ranked[: release.scale_of(name)] if row.is_working or row is ranked[0]]
-    reason = next(_list_reasons_to_stop_first(name, release, state, config.get("order", "")), "")
-    serving = [row for other in states.values() for row in other.containers_of(name) if row.is_working]
-    has_other_replica = len(serving) > (1 if kept[0].is_working else 0)
-    stop_first = Method.DRAIN_FIRST if has_other_replica else Method.STOP_FIRST
-    monitor_s = _parse_duration(config["monitor"]) if "monitor" in config else DEFAULT_MONITOR_S
-    definitions = (service, state.current.services.get(name, {}))
-    return Update(
-        method=stop_first if reason else Method.START_FIRST,
-        reason=reason,
-        outdated=tuple(row.id for row in kept if is_forced or not state.is_up_to_date(row, release)),
-        surplus=tuple(row.id for row in ranked if row not in kept),
-        monitor_s=min(ceil(monitor_s), MAX_MONITOR_S) if is_first else 0,
-        keeps_names=not any("container_name" in definition for definition in definitions),
-    )
+    outdated = tuple(row.id for row in kept if is_forced or not state.is_up_to_date(row, release))
+    return outdated, tuple(row.id for row in ranked if row not in kept)
 
 
 def plan_addition(host: str, name: str, release: Release, states: Mapping[str, HostState]) -> Update | None:
@@ -120,12 +167,42 @@ def plan_addition(host: str, name: str, release: Release, states: Mapping[str, H
     """
     state = states[host]
     is_serving = any(
-        _is_replaced_by_router(name, release, other) and any(row.is_working for row in other.containers_of(name))
+        _is_balanced(name, release, other) and any(row.is_working for row in other.containers_of(name))
         for other in states.values()
+    )
+    frontends = _list_frontends(release.services[name])
+    is_serving |= any(  # under another name
+        row.is_working and frontends & _list_frontends(other.current.services.get(row.service, {}))
+        for other in states.values()
+        for row in other.containers
     )
     if not is_serving or places.list_desired(release, name, state):
         return None
-    return None if any(_list_reasons_for_compose(name, release, state)) else Update(Method.ADD)
+    return Update(Method.ADD) if _has_weave_network(name, release, state) else None
+
+
+def _list_frontends(service: Model) -> set[tuple[str, str]]:
+    """Return the labels that name the services and the sites of a Compose service, without their ports."""
+    labels = service.get("labels", {})
+    rows = labels.items() if isinstance(labels, Mapping) else (label.partition("=")[::2] for label in labels)
+    return {
+        ("rule", value) if _TRAEFIK_RULE.fullmatch(key) else (key, value.partition(" ")[0])
+        for key, value in rows
+        if key in (LABEL, SITE_LABEL) or _TRAEFIK_RULE.fullmatch(key)
+    }
+
+
+def can_overlap(name: str, state: HostState) -> bool:
+    """Return whether a service is a server that may run beside a successor of another name, unless it has data."""
+    service = state.current.services.get(name, {})
+    is_exclusive = _has_static_address(service) or any(service.get(key) for key in _EXCLUSIVE_KEYS)
+    is_server = any(row.is_server and row.is_working for row in state.containers_of(name))
+    return is_server and not is_exclusive and _read_update_config(service).get("order") != "stop-first"
+
+
+def _read_update_config(service: Model) -> Model:
+    config: Model = service.get("deploy", {}).get("update_config", {})
+    return config
 
 
 def can_inherit_ips(name: str, release: Release, state: HostState) -> bool:
@@ -140,27 +217,52 @@ def can_inherit_ips(name: str, release: Release, state: HostState) -> bool:
 
 def add_start_intervals(release: Release, state: HostState) -> Release:
     """Let Docker check a new container early, and not only after `interval`. This never causes a replacement."""
-    services = dict(release.services)
-    for name, service in release.services.items():
-        check = service.get("healthcheck", {})
-        interval = check.get("interval", DOCKER_INTERVAL)
-        if not check.get("test") or "start_interval" in check or _parse_duration(interval) <= FAST_INTERVAL_S:
-            continue
-        early = {"start_period": interval, **check, "start_interval": START_INTERVAL}  # it applies only in that period
-        current = state.current.services.get(name)
-        if current is None:
-            is_new = not state.containers_of(name)
-        else:
-            is_new = not {"deploy"}.issuperset(release.list_changes(name, state.current))
-        is_wanted = is_new and state.docker_api >= START_INTERVAL_API and _is_replaced_by_router(name, release, state)
-        if is_wanted or (current is not None and current.get("healthcheck") == early):
-            services[name] = {**service, "healthcheck": early}
-    return replace(release, model={**release.model, "services": services})
+    checks = {name: _choose_health_check(name, release, state) for name in release.services}
+    services = {name: {**release.services[name], "healthcheck": check} for name, check in checks.items() if check}
+    return replace(release, model={**release.model, "services": {**release.services, **services}})
+
+
+def _choose_health_check(name: str, release: Release, state: HostState) -> Model:
+    check: Model = release.services[name].get("healthcheck", {})
+    image, current = state.images.get(release.image_of(name)), state.current.services.get(name)
+    early = {**check, **_choose_early_settings(check, image and image.healthcheck)}
+    if current is None:
+        is_replaced = not state.containers_of(name)
+    else:
+        deployed: Model = current.get("healthcheck", {})
+        changes = set(release.list_changes(name, state.current)) - {"deploy"}
+        # weave 4.0.0 has ignored the image's start period.
+        former = {"start_period": check.get("interval", DOCKER_INTERVAL), "start_interval": START_INTERVAL, **check}
+        if changes == {"healthcheck"} and deployed in (early, former):
+            return deployed
+        is_replaced = bool(changes)
+    is_wanted = is_replaced and state.docker_api >= START_INTERVAL_API and _is_replaced_by_router(name, release, state)
+    return early if is_wanted else check
+
+
+def _choose_early_settings(check: Model, image_check: Model | None) -> Model:
+    """Return the settings to add to a service's health check. Docker takes each missing setting from the image.
+
+    `image_check` is None if the image is unknown. An added start period could then shorten that of the image.
+    """
+    effective = {**(image_check or {}), **check}
+    interval = effective.get("interval", DOCKER_INTERVAL)
+    if effective.get("disable") or effective.get("test", ["NONE"])[:1] == ["NONE"] or "start_interval" in effective:
+        return {}
+    if _parse_duration(interval) <= FAST_INTERVAL_S or (image_check is None and "start_period" not in check):
+        return {}
+    return {"start_period": effective.get("start_period", interval), "start_interval": START_INTERVAL}
 
 
 def _is_replaced_by_router(name: str, release: Release, state: HostState) -> bool:
+    is_listening = any(row.is_server for row in state.containers_of(name))
+    return is_listening or _is_balanced(name, release, state)
+
+
+def _is_balanced(name: str, release: Release, state: HostState) -> bool:
+    """Return whether a service is a site or a backend, or has chosen the order of its updates."""
     service = release.services[name]
-    if service.get("deploy", {}).get("update_config", {}).get("order"):
+    if _read_update_config(service).get("order"):
         return True
     labels = {label.partition("=")[0] for label in service.get("labels", ())}
     rows = [
@@ -170,20 +272,29 @@ def _is_replaced_by_router(name: str, release: Release, state: HostState) -> boo
     return not labels.isdisjoint((LABEL, SITE_LABEL)) or any(row.id in rows for row in state.containers_of(name))
 
 
-def _list_reasons_for_compose(name: str, release: Release, state: HostState) -> Iterator[str]:
-    """Yield why the router cannot take part, or why Compose cannot replace a single container."""
+def _has_weave_network(name: str, release: Release, state: HostState) -> bool:
+    networks = () if "network_mode" in release.services[name] else _list_networks(name, release)
+    return any(_is_weave(network, state) for network in networks)
+
+
+def _list_reasons_to_recreate(name: str, release: Release, state: HostState) -> Iterator[str]:
+    """Yield why a start or a stop by the router would omit something that Compose does."""
+    for service in (release.services[name], state.current.services.get(name, {})):
+        if any(service.get(key) for key in (*_START_HOOKS, "pre_stop")):
+            yield "it has a hook"
+        if "container_name" in service:
+            yield "it has a container_name"
     service = release.services[name]
-    if "network_mode" in service or not any(_is_weave(row, state) for row in _list_networks(name, release)):
-        yield "it has no weave network of its own"
-    if len(state.containers_of(name)) > 1 and "pre_stop" in service:
-        yield "it has a hook"
-    if len(state.containers_of(name)) > 1 and _has_anonymous_volume(name, release, state):
+    yield from (f"weave does not know its key {key}" for key in list_unknown_keys(service))
+    if any("content" in release.model["configs"][config["source"]] for config in service.get("configs", ())):
+        yield "it has an inline config"
+    if _has_anonymous_volume(name, release, state):
         yield "it has an anonymous volume"
 
 
-def _list_reasons_to_stop_first(name: str, release: Release, state: HostState, order: str) -> Iterator[str]:
+def _list_reasons_to_stop_first(name: str, release: Release, state: HostState) -> Iterator[str]:
     """Yield why two containers cannot run at once, or why the new one could not take over from the old one."""
-    if order == "stop-first":
+    if _read_update_config(release.services[name]).get("order") == "stop-first":
         yield "its update_config asks for that"
     for service in (release.services[name], state.current.services.get(name, {})):
         yield from (f"it {reason}" for key, reason in _EXCLUSIVE_KEYS.items() if service.get(key))
@@ -195,8 +306,6 @@ def _list_reasons_to_stop_first(name: str, release: Release, state: HostState, o
         shared = [str(service.get(key)) for key in _NAMESPACE_KEYS]
         if f"service:{name}" in shared or (other == name and any(":" in mode for mode in shared)):
             yield "it shares a namespace with another container"
-    if _has_anonymous_volume(name, release, state):
-        yield "it has an anonymous volume"
     targets = {place.target for place in places.list_desired(release, name, state)}
     targets.update(target for container in state.containers_of(name) for target in container.data)
     if targets:  # also with `start-first`, which Compose ignores: a lock by PID, as in PostgreSQL, would not hold
@@ -204,6 +313,8 @@ def _list_reasons_to_stop_first(name: str, release: Release, state: HostState, o
     yield from _list_network_limits(name, release, state)
     if not any(container.is_working for container in state.containers_of(name)):
         yield "no container of it works"
+    if not _is_balanced(name, release, state):
+        yield "it is no site and no backend of a service"
 
 
 def _list_network_limits(name: str, release: Release, state: HostState) -> Iterator[str]:

@@ -8,11 +8,12 @@ import re
 from functools import cache
 from pathlib import Path
 
+from weave.api.replacements import EXIT_IP_IN_USE
 from weave.model.containers.deployments import LEASE_S, PROJECTS
 
 LOG_LINES = 20
 """How many lines of a failed container's log are shown."""
-_CONSTANTS = f"ROOT={PROJECTS}; LEASE_S={LEASE_S}; LOG_LINES={LOG_LINES}\n"
+_CONSTANTS = f"ROOT={PROJECTS}; LEASE_S={LEASE_S}; LOG_LINES={LOG_LINES}; EXIT_IP_IN_USE={EXIT_IP_IN_USE}\n"
 _INCLUDE = re.compile(r"^\. \./(\S+)\n", re.MULTILINE)
 _COMMENT = re.compile(r"^ *#.*\n", re.MULTILINE)
 

@@ -24,6 +24,12 @@ containers() {
     return 1
 }
 
+readiness() {
+    ids=$(list -q)
+    # shellcheck disable=SC2046,SC2086
+    [ -z "$ids" ] || weave replace $(printf -- '--check=%s ' $ids)
+}
+
 # compose FILE ARGUMENT...: an adopted project's `.env` must not select files or profiles.
 compose() {
     file=$1; shift

@@ -55,4 +55,5 @@ weave report > "$output/report" & reporter=$!
 if [ -n "$runs_check" ] && [ -e "$DIRECTORY/.weave/compose.json" ]; then weave check --json > "$output/check" & fi
 read_state "$@"; wait $reporter; wait
 cd "$output"
+if grep -q '"PendingIPs"' report; then section readiness; readiness; fi  # an older router has no verdict
 for file in *; do section "$file"; cat "$file"; done
