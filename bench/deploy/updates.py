@@ -7,18 +7,28 @@ POSTs a second, which take 0.2 s, without retries.
 import argparse
 import json
 import time
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from bench.framework.harness import CannotMeasure
 from bench.framework.report import AT_MOST, NO_GOAL, Result, Row, Verdict
 from tests.deploy.app import SITE
 from tests.deploy.operator import PROJECT, Operator, operator_with_hosts
-from tests.deploy.shop import CLIENT, SERVICE_NAME, Load, Response, count_lost, send_load, server
-from tests.lab.dockerd import IMAGE
+from tests.deploy.shop import (
+    CLIENT,
+    MOUNTS,
+    SERVICE_NAME,
+    Load,
+    Response,
+    count_lost,
+    proxy,
+    send_load,
+    server,
+    traefik,
+)
 from tests.programs import describe_missing, package_file
-from tests.sites.proxies import CADDY, TRAEFIK, WEAVE_PROVIDER, mount_program
+from tests.sites.proxies import CADDY, TRAEFIK
 
 START_S = 2
 BASELINE_UPDATES = 2
@@ -54,6 +64,8 @@ class Update(NamedTuple):
     command_s: float
     overhead_s: float = 0.0
     """The time from the creation of the new container to the end of the replacement, without its own start time."""
+    listening_at: float = 0.0
+    """The Unix time at which the new container listens."""
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -63,6 +75,20 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def measure(args: argparse.Namespace) -> Result:
     """Deploy the project, and update it in both ways."""
+    with _deploy(args, has_volume=False) as operator:
+        updates, baseline = _update_under_load(operator, args.updates, has_volume=False)
+        idle = [_update_by_weave(operator, None, f"i{number}", has_volume=False) for number in range(IDLE_UPDATES)]
+    return summarize(updates, baseline, idle)
+
+
+def measure_with_volume(args: argparse.Namespace) -> tuple[list[Update], list[Update]]:
+    """Return the updates of a server that must stop first: those by weave, and those by Compose."""
+    with _deploy(args, has_volume=True) as operator:
+        return _update_under_load(operator, args.updates, has_volume=True)
+
+
+@contextmanager
+def _deploy(args: argparse.Namespace, *, has_volume: bool) -> Iterator[Operator]:
     if missing := describe_missing(["dockerd", "docker", "nginx"]):
         raise CannotMeasure(missing)
     if not (TRAEFIK.exists() and CADDY.exists()):
@@ -72,33 +98,32 @@ def measure(args: argparse.Namespace) -> Result:
     with operator_with_hosts("benchupdates") as operator:
         operator.hosts.net.weave("h1", "sites", "proxy", "add", f"{PROJECT}/traefik")
         operator.hosts.net.weave("h1", "sites", "proxy", "add", f"{PROJECT}/caddy", "--type=caddy-http")
-        _write_project(operator, "first")
+        _write_project(operator, "first", has_volume=has_volume)
         operator.run("up")
-        with send_load(operator.hosts.docker["h1"], *PATHS) as load:
-            load.wait_for_version("first")
-            baseline = [_update_by_compose(operator, load, f"c{number}") for number in range(BASELINE_UPDATES)]
-            updates = [_update_by_weave(operator, load, f"w{number}") for number in range(args.updates)]
-        idle = [_update_by_weave(operator, None, f"i{number}") for number in range(IDLE_UPDATES)]
-    return summarize(updates, baseline, idle)
+        yield operator
 
 
-def _write_project(operator: Operator, version: str) -> None:
-    def proxy(path: Path, arguments: Sequence[str], *mounts: str) -> dict[str, object]:
-        volumes = [*(option.removeprefix("--volume=") for option in mount_program(path)), *mounts]
-        return {"image": IMAGE, "command": [path.name, *arguments], "volumes": volumes, "depends_on": ["web"]}
+def _update_under_load(operator: Operator, count: int, *, has_volume: bool) -> tuple[list[Update], list[Update]]:
+    with send_load(operator.hosts.docker["h1"], *PATHS) as load:
+        load.wait_for_version("first")
+        baseline = [_update_by_compose(operator, load, f"c{number}") for number in range(BASELINE_UPDATES)]
+        updates = [_update_by_weave(operator, load, f"w{number}", has_volume=has_volume) for number in range(count)]
+    return updates, baseline
 
+
+def _write_project(operator: Operator, version: str, *, has_volume: bool) -> None:
     (operator.directory / "nginx.conf").write_text(NGINX_CONF)
     caddyfiles = operator.hosts.net.lab.socket("h1").parent / "sites" / PROJECT / "caddy"
-    traefik_options = ("--global.checknewversion=false", "--entrypoints.web.address=:80", *WEAVE_PROVIDER)
+    web = server(version, START_S, labels=LABELS)
     nginx_mounts = ("./nginx.conf:/nginx.conf:ro", "/etc/passwd:/etc/passwd:ro", "/etc/group:/etc/group:ro")
     services = {
-        "web": server(version, START_S, labels=LABELS),
+        "web": web | {"volumes": [*MOUNTS, "uploads:/uploads"]} if has_volume else web,
         "client": CLIENT,
-        "traefik": proxy(TRAEFIK, traefik_options),
+        "traefik": traefik(),
         "caddy": proxy(CADDY, ("run", "--config", "/weave/Caddyfile", "--watch"), f"{caddyfiles}:/weave:ro"),
         "nginx": proxy(package_file("/usr/sbin/nginx"), ("-e", "stderr", "-c", "/nginx.conf"), *nginx_mounts),
     }
-    operator.write_project(PLACEMENT, services)
+    operator.write_project(PLACEMENT, services, volumes=["uploads"])
 
 
 def _update_by_compose(operator: Operator, load: Load, version: str) -> Update:
@@ -112,9 +137,9 @@ def _update_by_compose(operator: Operator, load: Load, version: str) -> Update:
     return Update(load.wait_for_version(version), command_s)
 
 
-def _update_by_weave(operator: Operator, load: Load | None, version: str) -> Update:
+def _update_by_weave(operator: Operator, load: Load | None, version: str, *, has_volume: bool) -> Update:
     daemon = operator.hosts.docker["h2"]
-    _write_project(operator, version)
+    _write_project(operator, version, has_volume=has_volume)
     started_at = time.time()
     operator.run("up")
     ended_at = time.time()
@@ -123,18 +148,25 @@ def _update_by_weave(operator: Operator, load: Load | None, version: str) -> Upd
     times = {event["Action"]: event["timeNano"] / 1e9 for event in map(json.loads, lines)}
     listening_at = float(daemon.run("logs", f"{PROJECT}-web-1").partition("\n")[0])
     overhead_s = times["rename"] - times["create"] - (listening_at - times["start"])
-    return Update(() if load is None else load.wait_for_version(version), ended_at - started_at, overhead_s)
+    return Update(
+        () if load is None else load.wait_for_version(version), ended_at - started_at, overhead_s, listening_at
+    )
 
 
-def summarize(updates: Sequence[Update], baseline: Sequence[Update], idle: Sequence[Update]) -> Result:
-    """Return the lost requests of each path, and the verdicts."""
+def list_rows(updates: Sequence[Update], baseline: Sequence[Update], subject: str = "an update") -> list[Row]:
+    """Return the lost requests of each path, and the time of the command."""
     sides = {"weave compose up": updates, "docker compose up": baseline}
     rows = [
-        Row.of(f"requests lost in an update, {path_name}", [count_lost(run.responses)[path] for run in runs], side=side)
+        Row.of(f"requests lost in {subject}, {path_name}", [count_lost(run.responses)[path] for run in runs], side=side)
         for path, path_name in PATHS.items()
         for side, runs in sides.items()
     ]
-    rows += [Row.of("the command", [run.command_s for run in runs], "s", side=side) for side, runs in sides.items()]
+    times = {side: [run.command_s for run in runs] for side, runs in sides.items()}
+    return rows + [Row.of(f"the command for {subject}", seconds, "s", side=side) for side, seconds in times.items()]
+
+
+def summarize(updates: Sequence[Update], baseline: Sequence[Update], idle: Sequence[Update]) -> Result:
+    """Return the rows and the verdicts."""
     responses = [response for update in updates for response in update.responses]
     lost = count_lost(responses)
     breaks = max(count_lost(update.responses)[KEEP_ALIVE] for update in updates)
@@ -152,4 +184,6 @@ def summarize(updates: Sequence[Update], baseline: Sequence[Update], idle: Seque
         Verdict.of("overhead-loaded", loaded, NO_GOAL, AT_MOST, "s", what="the same under load, with the drain"),
         Verdict.of("lost-baseline", baseline_lost, NO_GOAL, AT_MOST, what="requests lost by one `docker compose up`"),
     ]
-    return Result("updates", rows, verdicts, [f"{len(updates)} updates with {len(responses)} requests"])
+    return Result(
+        "updates", list_rows(updates, baseline), verdicts, [f"{len(updates)} updates with {len(responses)} requests"]
+    )
