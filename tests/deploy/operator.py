@@ -65,9 +65,12 @@ class Operator:
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
         """Start `weave compose` in a process group of its own. Its standard output includes its errors."""
+        return self._start([sys.executable, "-m", "weave", "compose", *arguments])
+
+    def _start(self, argv: list[str]) -> subprocess.Popen[str]:
         variables = {"PATH": self._path, "HOME": str(self.home), "XDG_STATE_HOME": str(self.home)}
         return subprocess.Popen(
-            [sys.executable, "-m", "weave", "compose", *arguments],
+            argv,
             cwd=self.directory,
             env={**os.environ, **variables, "DOCKER_HOST": f"unix://{self.home}/docker.sock"},
             stdin=subprocess.DEVNULL,
@@ -79,7 +82,14 @@ class Operator:
 
     def run(self, *arguments: str, status: int = 0) -> str:
         """Run `weave compose`, which must exit with `status`, and return its output."""
-        with self.start(*arguments) as command:
+        return self._finish(self.start(*arguments), status)
+
+    def run_script(self, script: str) -> str:
+        """Run a shell script that must succeed in the project's directory, and return its output."""
+        return self._finish(self._start(["sh", "-ec", script]), 0)
+
+    def _finish(self, command: subprocess.Popen[str], status: int) -> str:
+        with command:
             try:
                 output = command.communicate(timeout=COMMAND_TIMEOUT_S)[0]
             finally:
