@@ -37,7 +37,7 @@ __all__ = [
 
 RANGE_ATTEMPTS = 3
 """Sites that join at the same time are offered the same range. Each site that is refused asks again."""
-_PASSWORD_COMMENT = "# Made by `weave cluster join`. The first line is the password."  # noqa: S105 - no secret
+
 _SAME_IN_ALL_CLUSTERS = {
     "--dns-domain": (DEFAULT_DNS_DOMAIN, "names do not resolve between the clusters"),
     "--vxlan-port": (str(DEFAULT_VXLAN_PORT), "traffic between the clusters uses the sleeve"),
@@ -236,6 +236,6 @@ def option_mismatch_warnings(local_options: Mapping[str, str], network: JoinSett
 def save_password(path: Path, password: str) -> None:
     """Write a password file that only its owner can read."""
     try:
-        replace_file(path, [render_password_file(password, _PASSWORD_COMMENT)], 0o600)
+        replace_file(path, [render_password_file(password, "cluster join")], 0o600)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot write the password to {path}: {exc.strerror}") from exc

@@ -157,6 +157,13 @@ def replace_options(text: str, options: Sequence[str]) -> str:
     return set_variable(text, OPTIONS, [*without_options(read_variable(text, OPTIONS), replaced), *options])
 
 
+def without_membership(text: str) -> str:
+    """Return the options file without the peers and the options that need the password of the previous network."""
+    left = (REJOIN_OPTION, PREVIOUS_PASSWORD_OPTION)
+    options = [argument for argument in read_variable(text, OPTIONS) if argument not in left]
+    return set_variable(set_variable(text, OPTIONS, options), PEERS, ())
+
+
 def unset_options(text: str, names: Sequence[str]) -> str:
     """Return the options file without these options. Unsetting a password option selects the opposite option."""
     removed = {spelling for name in names for spelling in option_aliases(name)}

@@ -19,8 +19,8 @@ from weave.install import environment
 from weave.install.layout import (
     CONFIGURATION,
     ENVIRONMENT,
-    GENERATED_MARKER,
     LOCAL,
+    MADE_BY_WEAVE,
     PASSWORD,
     PASSWORD_BYTES,
     POLICY,
@@ -192,6 +192,34 @@ def systemd_service_state() -> str:
     ).stdout.strip()
 
 
+def disable_service(*, stop: bool) -> Iterator[str]:
+    """Keep systemd from starting the router at boot; yield a status line. The unit of `weave-npc` wants the router."""
+    if has_systemd(Path("/")) and is_installed(Path("/")):
+        _systemctl("disable", *(["--now"] if stop else []), *UNITS)
+        yield "disabled the service weave; `weave install` or `weave join HOST` adds this host to a network again"
+
+
+def remove_credentials(root: Path, password_file: Path) -> Iterator[str]:
+    """Delete the password files that weave has written; yield a status line per file.
+
+    The peers go with the password: they would refuse a new password, and the router would wait for them.
+    """
+    with _translating_os_errors("remove"):
+        for place in (password_file, password_file.with_name(PREVIOUS_PASSWORD.name)):
+            path = _path_under_root(root, place)
+            if not path.exists():
+                continue
+            if MADE_BY_WEAVE.encode() in read_file(path, MAX_OPTIONS_BYTES):
+                path.unlink()
+                yield f"removed {place}"
+            else:
+                yield f"kept {place}, which is your own file; delete it if this host does not return to the network"
+    if password_file == PASSWORD and is_installed(root):
+        with suppress(LocalError):  # `weave install` refuses such a file too, and says which line to edit
+            if is_password_file_missing(root):
+                save_options(root, environment.without_membership(_read_options_file(root)))
+
+
 def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
     """Stop the services and remove the installed files, except edited files; yield a status line per file."""
     from weave.controllers.dns.dns_process_client import end_orphaned_dns_process
@@ -212,7 +240,7 @@ def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
                 yield _remove_if_unmodified(
                     place,
                     path,
-                    is_unmodified=GENERATED_MARKER in text
+                    is_unmodified=MADE_BY_WEAVE in text
                     if place != ENVIRONMENT
                     else environment.matches_options_template(text, _read_template("weave.env")),
                 )

@@ -18,7 +18,7 @@ from weave.config.settings import Settings, parse_settings
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.install.environment import NO_PASSWORD_OPTION, parse_option_values
 from weave.install.installed_host import is_service_state_dir
-from weave.install.layout import CONTAINER_MARKER_VARIABLE, PASSWORD, PASSWORD_BYTES, RUNTIME, STARTED, STATE
+from weave.install.layout import CONTAINER_MARKER_VARIABLE, PASSWORD, PASSWORD_BYTES, RUNTIME, STARTED, STATE, render_password_file
 from weave.system.text_files import replace_file, sync_directory
 
 FIRST_LAUNCH = RUNTIME / "first-launch"
@@ -130,7 +130,7 @@ def _prepare_start(start: RouterStart) -> None:
     path = start.password_file
     try:
         path.parent.mkdir(mode=0o755 if path == PASSWORD else 0o700, parents=True, exist_ok=True)
-        replace_file(path, [f"{secrets.token_urlsafe(PASSWORD_BYTES)}\n"], 0o600, sync=True)
+        replace_file(path, [render_password_file(secrets.token_urlsafe(PASSWORD_BYTES), "launch")], 0o600, sync=True)
         sync_directory(path.parent)
     except OSError as exc:
         raise EnvironmentFailure(

@@ -1,6 +1,6 @@
 """Define the paths and contents of the files that `weave install` creates. No I/O; the module `files` does the I/O.
 
-/etc/weave/weave.env, password      owned by the operator: changed only to add peers or to join a network
+/etc/weave/weave.env, password      owned by the operator: changed only to add peers, or to join or leave a network
 /etc/systemd/system/weave*.service  owned by weave: rewritten after each upgrade
 /usr/local/bin/weave                a symlink into the package, like the man pages and shell completions
 /usr/local/lib/netavark/weave       owned by weave: runs the package's plugin for Podman
@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from weave.defaults import DEFAULT_POLICY_DIR, NPC_UNIT
-from weave.system.router_command import SERVICE_OPTIONS
+from weave.system.router_command import PASSWORD_FILE, SERVICE_OPTIONS, START_MARKER
 
 CONFIGURATION = Path("/etc/weave")
 ENVIRONMENT = Path(SERVICE_OPTIONS)
-PASSWORD = CONFIGURATION / "password"
+PASSWORD = Path(PASSWORD_FILE)
 PASSWORD_BYTES = 24
 PREVIOUS_PASSWORD = CONFIGURATION / "password.previous"
 """The password that a cluster had before it joined another cluster."""
-STARTED = CONFIGURATION / "started"
+STARTED = Path(START_MARKER)
 """The router creates this file at its first start, to notice a later loss of the state directory."""
 CONTAINER_MARKER_VARIABLE = "WEAVE_CONTAINER_MARKER"
 """`weave-host` sets this variable to a file in the container's own layer, which the router creates like `STARTED`."""
@@ -35,7 +35,8 @@ PLUGIN_SCRIPT = Path(__file__).parents[1] / "cni" / "weave-net"
 UNITS = ("weave.service", NPC_UNIT)
 BUILT_FOR = "/opt/weave/bin/"
 """The directory of the programs in the unit templates."""
-GENERATED_MARKER = "# Made by `weave install`. The first line is the password, the same on all hosts."
+MADE_BY_WEAVE = "# Made by `weave "
+"""The start of the comment in each password file that weave has written."""
 SHARED = (
     "man/man1/weave.1",
     "man/man1/weave-router.1",
@@ -69,9 +70,9 @@ class PackageLayout:
         return self.programs_dir.is_relative_to("/usr/lib")
 
 
-def render_password_file(password: str, comment: str = GENERATED_MARKER) -> str:
+def render_password_file(password: str, command: str = "install") -> str:
     """Return the contents of a password file: the password, and a comment line that says which command wrote it."""
-    return f"{password}\n{comment}\n"
+    return f"{password}\n{MADE_BY_WEAVE}{command}`. The first line is the password, the same on all hosts.\n"
 
 
 def package_files(package: PackageLayout, units: dict[str, str]) -> Iterator[FileToInstall]:

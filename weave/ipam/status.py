@@ -25,7 +25,7 @@ WAITING = "waiting for IP(s) to become available"
 SYNCING = "asking the other peers whether this one still owns its addresses; continues within a minute in any case"
 RESET_NEWER = (
     "if a host has lost its state file, run `weave reset` on that host and on the hosts that joined it since, and "
-    "launch them again; otherwise reset the side whose ring was created last"
+    "join them again; otherwise reset the side whose ring was created last"
 )
 """The advice if the ring with fewer connected hosts seems to be the older one."""
 CLONED = (
@@ -219,12 +219,12 @@ class IpamStatus:
             return (
                 f"{self.format_peer(peer)} runs a ring of the range {other.network}, but this peer uses "
                 f"{ownership.initial_allocation.network}; allocation is suspended here: run `weave reset` on this side "
-                f"and launch with --ipalloc-range {other.network}"
+                "and `weave join` the other"
             )
         remote, local = (
             len(self.bootstrap.reachable_peers_in_ring(ring.ring_id)) for ring in (other, ownership.initial_allocation)
         )
-        advice = "run `weave reset` on this side and launch again, or reset the other side to keep the local ring"
+        advice = "run `weave reset` on this side and join again, or reset the other side to keep the local ring"
         if self._ring_predates(ownership.initial_allocation, other):
             advice = RESET_NEWER
         return (
@@ -247,7 +247,7 @@ class IpamStatus:
         if competitor is not None and not conflict:
             peer, other = competitor
             is_older = self._ring_predates(other, ownership.initial_allocation)
-            advice = RESET_NEWER if is_older else "run `weave reset` on that host and launch it again"
+            advice = RESET_NEWER if is_older else "run `weave reset` on that host and join it again"
             yield f"{self.format_peer(peer)} runs another ring; {advice}"
         for block, loser in sorted(ownership.losing_ranges_by_block.items()):
             held = ownership.ring.get(block)

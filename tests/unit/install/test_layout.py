@@ -8,7 +8,7 @@ import pytest
 from tests.testbed.weave_net import UNIT
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import files
-from weave.install.layout import PackageLayout, post_install_instructions, start_command
+from weave.install.layout import PASSWORD, PackageLayout, post_install_instructions, start_command
 from weave.mesh.keys.invitations import JoinSettings
 
 
@@ -213,3 +213,19 @@ def test_the_next_steps_fit_the_host() -> None:
     assert start_command([], Path("/mnt"), has_systemd=False, program=program) == "systemctl --root=/mnt enable weave"
     assert f"`{program} join h2`" in post_install_instructions(["h2"], start="x", program=program)[1]
     assert f"`{program} invite`" in post_install_instructions([], start="x", program=program)[1]
+
+
+def test_a_reset_host_keeps_its_options_and_can_found_a_network(package: PackageLayout, root: Path) -> None:
+    options = ["--mtu=1300", "--rejoin"]
+    list(files.install(package, root, ["host1"], JoinSettings("remote", {}, ()), router_options=options))
+    assert list(files.remove_credentials(root, PASSWORD)) == ["removed /etc/weave/password"]
+    assert files.router_arguments(root) == ["--password-file=/etc/weave/password", "--mtu=1300"]
+    assert "wrote /etc/weave/password" in list(files.install(package, root, []))
+
+
+def test_a_reset_keeps_the_operators_password_and_its_peers(package: PackageLayout, root: Path) -> None:
+    list(files.install(package, root, ["host1"]))
+    (root / "etc/weave/password").write_text("my own\n")
+    [line] = files.remove_credentials(root, PASSWORD)
+    assert line.startswith("kept /etc/weave/password")
+    assert files.router_arguments(root)[-1] == "host1"

@@ -30,4 +30,8 @@ def test_an_unconfigured_package_is_installed_or_joined(tmp_path: Path, monkeypa
     monkeypatch.setattr(starting, "PACKAGED_UNIT", str(tmp_path))
     assert "`weave join HOST`" in starting.start_advice()
     options.touch()
+    monkeypatch.setattr(starting, "START_MARKER", str(tmp_path / "started"))
+    monkeypatch.setattr(starting, "PASSWORD_FILE", str(tmp_path / "password"))
+    assert "this host is in no network" in starting.start_advice(), "as after `weave reset`"
+    (tmp_path / "password").touch()
     assert starting.start_advice() == "start the router with `systemctl start weave`"

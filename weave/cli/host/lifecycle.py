@@ -22,10 +22,11 @@ from weave.config.open_ports import manual_firewall_rules
 from weave.config.options import argparse_actions_by_option, build_parser
 from weave.config.settings import Settings, parse_settings, strip_password_argument
 from weave.controllers.dns.dns_process_client import end_orphaned_dns_process
-from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
+from weave.defaults import DEFAULT_SOCKET, LOG_LINK_NAME, RESET_ERROR_NAME, RESET_NOTICE_NAME
 from weave.errors import LocalError, WeaveError
-from weave.install.founding import preview_settings, with_default_password
-from weave.install.layout import RUNTIME, STATE
+from weave.install import files
+from weave.install.founding import default_password_file, preview_settings, with_default_password
+from weave.install.layout import PASSWORD, RUNTIME, STATE
 from weave.system.router_command import LAUNCH, SERVICE, start_command
 
 READY_DEADLINE_S = 60.0
@@ -284,7 +285,9 @@ def _is_running(pid: int) -> bool:
 def reset(force: bool, **options: str | None) -> None:
     """Leave the network permanently: hand over IP ranges, stop the router, remove weave's devices, rules and state.
 
-    The command also removes weave's Docker networks. It fails if containers still use them.
+    The command also disables the service, and deletes the password file that weave has written. The options stay, so
+    `weave install` or `weave join` brings the host back. It removes weave's Docker networks, and fails if containers
+    still use them.
 
     If the router is not running, use --force, and pass the options with which the router was started. The Docker
     networks then remain, and the command prints how to remove them.
@@ -306,8 +309,21 @@ def reset(force: bool, **options: str | None) -> None:
             raise LocalError(f"{exc}; or use --force, then run `weave rmpeer NICKNAME` on another host") from exc
         _wipe_stopped_router(words)
         return
+    _remove_membership(words, is_running=True)  # first, because a container ends with its router
     _stop_router(wipe=True)
     _report_reset_result()
+
+
+def _remove_membership(arguments: Sequence[str], *, is_running: bool) -> None:
+    """Keep the router from joining its network again. Another router, as in a lab, leaves the host's files alone."""
+    password_file = default_password_file(arguments, os.environ).absolute()
+    if password_file == PASSWORD:
+        if router_client().socket_path != DEFAULT_SOCKET:
+            return
+        for line in files.disable_service(stop=not is_running):  # systemd restarts a router that has failed
+            click.echo(line, err=True)
+    for line in files.remove_credentials(Path("/"), password_file):
+        click.echo(line, err=True)
 
 
 def _report_reset_result() -> None:
@@ -382,6 +398,7 @@ def _wipe_stopped_router(arguments: Sequence[str]) -> None:
     """Run `weave router --wipe` to remove a stopped router's devices, rules and state, and print what was removed."""
     environment = _router_environment(None)
     settings = parse_settings(arguments, environment)
+    _remove_membership(arguments, is_running=False)
     done = subprocess.run(
         _router_command(["--wipe", *arguments]),
         env=environment,

@@ -31,7 +31,9 @@ for runtime in docker podman; do
 done
 if [ -d /run/systemd/system ]; then echo systemd=; fi
 if systemctl is-active --quiet weave; then echo active=; fi
-if [ -e /etc/weave/weave.env ]; then echo configured=; fi
+if [ -e /etc/weave/weave.env ] && { [ -e /etc/weave/started ] || systemctl is-enabled --quiet weave; }; then
+    echo configured=
+fi
 """
 
 

@@ -40,7 +40,7 @@ class HostFacts:
     """Empty unless the host has a package where install.sh puts it."""
     has_systemd: bool
     is_configured: bool
-    """Whether `weave install` has run."""
+    """Whether the host belongs to a network: `weave install` has set it up, and `weave reset` has not followed."""
     has_foreign_router: bool
     """Whether the host has a router that install.sh does not manage."""
     report: Report | None

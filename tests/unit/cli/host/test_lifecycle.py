@@ -13,8 +13,13 @@ import pytest
 from tests.scripts import read_script
 from tests.unit.api.fake import ME
 from tests.unit.cli.conftest import Run
+from weave.api.client import Client
 from weave.cli.host import lifecycle
 from weave.config.settings import parse_settings
+from weave.defaults import DEFAULT_SOCKET
+from weave.install import files
+from weave.install.founding import with_default_password
+from weave.install.layout import PASSWORD, STATE
 
 ROOT = Path(__file__).parents[4]
 SERVES = read_script("processes/fake_router")
@@ -206,3 +211,27 @@ def test_reset_fails_if_rules_remain_in_the_host_firewall(
     monkeypatch.setattr(subprocess, "run", wipe)
     done = run("reset", "--force")
     assert (done.exit_code, done.stderr) == (1, "weave: cannot remove weave's rules\n")
+
+
+def test_reset_deletes_the_password_that_launch_has_generated(program: Path, run: Run) -> None:
+    program.write_text("")
+    with_default_password([], os.environ)
+    password = program.parent / "state" / "password"
+    assert password.exists()
+    assert run("reset", "--force").stderr == f"removed {password}\n"
+    assert not password.exists()
+
+
+@pytest.mark.parametrize(
+    ("socket", "state_dir", "is_removed"),
+    [(DEFAULT_SOCKET, STATE, True), ("/run/lab.sock", STATE, False), (DEFAULT_SOCKET, "/nonexistent", False)],
+)
+def test_only_a_reset_of_the_hosts_router_disables_the_service(
+    socket: str, state_dir: str, is_removed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps: list[object] = []
+    monkeypatch.setattr(lifecycle, "router_client", lambda: Client(socket))
+    monkeypatch.setattr(files, "disable_service", lambda stop: steps.append(stop) or ())
+    monkeypatch.setattr(files, "remove_credentials", lambda _root, path: steps.append(path) or ())
+    lifecycle._remove_membership([f"--state-dir={state_dir}"], is_running=False)
+    assert (True in steps, PASSWORD in steps) == (is_removed, is_removed)
