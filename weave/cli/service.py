@@ -193,14 +193,13 @@ def drain(name: str, container: str, undo: bool) -> None:
 
 
 @service.command(epilog="Example: weave service rm shop")
-@click.argument(
-    "names",
-    nargs=-1,
-    required=True,
-    metavar="NAME...",
-    shell_complete=completion.make_report_completer("service_names"),
-)
-def rm(names: Sequence[str]) -> None:
+@click.argument("names", nargs=-1, metavar="NAME...", shell_complete=completion.make_report_completer("service_names"))
+@click.option("--project", help="Remove the services that only the labels of this Compose project declare.")
+def rm(names: Sequence[str], project: str | None) -> None:
     """Remove services from all hosts. The backends keep running."""
+    if not names and not project:
+        raise click.UsageError("specify the name of a service, or --project")
     for name in names:
         router_client().request_or_raise("DELETE", "service", name)
+    if project:
+        router_client().request_or_raise("DELETE", "project", project, "services")

@@ -18,7 +18,15 @@ from weave.config.settings import Settings, parse_settings
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.install.environment import NO_PASSWORD_OPTION, parse_option_values
 from weave.install.installed_host import is_service_state_dir
-from weave.install.layout import CONTAINER_MARKER_VARIABLE, PASSWORD, PASSWORD_BYTES, RUNTIME, STARTED, STATE, render_password_file
+from weave.install.layout import (
+    CONTAINER_MARKER_VARIABLE,
+    PASSWORD,
+    PASSWORD_BYTES,
+    RUNTIME,
+    STARTED,
+    STATE,
+    render_password_file,
+)
 from weave.system.text_files import replace_file, sync_directory
 
 FIRST_LAUNCH = RUNTIME / "first-launch"

@@ -92,12 +92,7 @@ class RouterComponents:
             policies := policy_set.build(core, guard.controller.is_npc_required),
             secondary := networks.build(core),
             ports := published_ports.build(core),
-            netavark := podman.build(
-                core,
-                ports.controller,
-                partial(balancer.controller.commands.add, from_label=True),
-                restart_after_upgrade,
-            ),
+            netavark := podman.build(core, ports.controller, restart_after_upgrade),
             joined := clusters.build(
                 core, balancer.controller, secondary.controller.pods, restart, self.create_invitation
             ),

@@ -180,6 +180,9 @@ class FakeServices:
         if self.made.pop(name, None) is None:
             raise NotFound(f"there is no service {name}")
 
+    async def release_project(self, project: str) -> None:
+        self.made = {name: row for name, row in self.made.items() if row.get("Owners") != [f"{project}/{name}"]}
+
     async def set_backend_drained(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
         if name not in self.made:
             raise NotFound(f"there is no service {name}")
@@ -580,7 +583,7 @@ class FakeControl:
             "policy_set": (self.policy_set,),
             "replacement": (FakeReplacements(),),
             "revocation": (self.revocation_controller, self.invitations, None),
-            "services": (self.services, self.services),
+            "services": (self.services, self.services, self.services),
             "sites": (self.sites.start, self.sites.report),
             "vip": (self.drain,),
         }

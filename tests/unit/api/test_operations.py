@@ -54,6 +54,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("PUT", "/service/shop", {}, 400, "the request needs ports"),
     ("PUT", "/service/shop", {"ports": ["80"], "check_host": "a"}, 400, "needs an HTTP or HTTPS health check"),
     ("POST", "/service/shop/drain", {"container": "web1"}, 404, "there is no service shop"),
+    ("DELETE", "/project/shop/services", None, 204, ""),
     ("POST", "/service/shop/drain", {}, 400, "the request needs container"),
     ("DELETE", "/service/shop", None, 404, "there is no service shop"),
     ("POST", "/destinations", {"domains": ["a.test"], "after": "0"}, 200, '"names": {"a.test"'),

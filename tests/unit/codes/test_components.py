@@ -3,7 +3,7 @@
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
-from dataclasses import fields, replace
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -26,8 +26,6 @@ from tests.unit.features.policy.policy_set.replicas import make_replica, receive
 from tests.unit.features.policy.policy_set.supervised_host import Host as PolicyHost
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.fake_kernel import FakeKernel
-from tests.unit.runtimes.docker.cached import cache_of
-from tests.unit.runtimes.docker.labelled_container import FakeContainers, labelled
 from tests.unit.runtimes.secondary import test_pods
 from tests.unit.traffic.external_ips import test_dnat
 from tests.unit.traffic.services.host import Host as ServiceHost
@@ -46,7 +44,6 @@ from weave.config.settings import parse_settings
 from weave.controllers.component import CheckInputs, Component, restore_component_states, start_component_tasks
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.ips.range_watch import RouteOverlapMonitor
-from weave.controllers.containers.runtime_labels import LabelledServices
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.hosts import controller as hosts
 from weave.controllers.links.direct import DirectRoutingController
@@ -76,9 +73,6 @@ from weave.net.model import Endpoint, ForeignRoute
 from weave.netlink.replies import Address
 from weave.nft import conntrack, managed
 from weave.router.components import _core_components
-from weave.runtimes.docker.controller import DockerIntegration
-from weave.runtimes.docker.hairpin import HairpinRule
-from weave.runtimes.docker.service_labels import ServiceLabelController
 from weave.runtimes.published_ports import controller as podman_ports
 from weave.runtimes.secondary.pods import PodNetworkSelectionStore
 from weave.traffic.balancing.pools import Frontend, Pool
@@ -233,14 +227,6 @@ async def test_a_missing_members_file(tmp_path: Path) -> None:
 async def test_a_member_that_does_not_encrypt(tmp_path: Path) -> None:
     (tmp_path / "members.json").write_bytes(encode_members([]))
     assert_replayed("router-does-not-encrypt", WARNING, member_findings(tmp_path / "members.json", MEMBERS_ONLY))
-
-
-async def test_a_service_label_without_a_port() -> None:
-    labels = ServiceLabelController(cache_of(None), LabelledServices(FakeContainers(), AsyncHook()))
-    await labels.define_service(labelled("shop"))
-    unused: dict[str, Any] = {field.name: None for field in fields(DockerIntegration)}
-    docker = DockerIntegration(**unused | {"service_labels": labels, "hairpin_rule": HairpinRule(is_enabled=False)})
-    assert_replayed("service-label-invalid", BROKEN, docker.component.warnings())
 
 
 async def test_a_podman_port_without_ipv6_forwarding(

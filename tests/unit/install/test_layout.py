@@ -217,7 +217,7 @@ def test_the_next_steps_fit_the_host() -> None:
 
 def test_a_reset_host_keeps_its_options_and_can_found_a_network(package: PackageLayout, root: Path) -> None:
     options = ["--mtu=1300", "--rejoin"]
-    list(files.install(package, root, ["host1"], JoinSettings("remote", {}, ()), router_options=options))
+    list(files.install(package, root, ["host1"], JoinSettings("remote", (), {}), router_options=options))
     assert list(files.remove_credentials(root, PASSWORD)) == ["removed /etc/weave/password"]
     assert files.router_arguments(root) == ["--password-file=/etc/weave/password", "--mtu=1300"]
     assert "wrote /etc/weave/password" in list(files.install(package, root, []))

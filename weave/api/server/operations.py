@@ -209,6 +209,7 @@ PATH_PARAMETERS = {
     "part": ("targets, connections, peers, dns, ipam, endpoints, links, routes or services.", "connections"),
     "receiver": ("Name of a receiver of notifications.", "phone"),
     "service": ("Name of a service.", "shop"),
+    "project": ("The name of a Compose project.", "shop"),
     "name": ("A DNS name; the domain is optional.", "c1.weave.local."),
 }
 """The description and an example of each parameter that paths contain in braces."""

@@ -276,6 +276,8 @@ class ServiceReport(TypedDict):
     Site: NotRequired[str]
     Publish: NotRequired[list[str]]
     Published: NotRequired[list[PublishReport]]
+    Owners: NotRequired[list[str]]
+    """The workloads whose labels declare the service."""
     """The state on each host of `Publish`."""
     Changes: NotRequired[list[str]]
     """One sentence for each changed setting. Present only in the reply to a request that updates a service."""

@@ -1,29 +1,17 @@
-"""Apply the labels of Docker and Podman containers: select those for policy, and define the services they declare.
+"""Select the labels of Docker and Podman containers that their attachments carry, and report the ignored labels."""
 
-    weave.service: "shop 80:8080 http:/health"      `weave.api.traffic.services` describes the syntax
-
-The service gets an IP in each network of its containers. Clients reach only the backends in their own network, so two
-projects can use the same label.
-"""
-
-import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import PurePosixPath
 
-from weave.api import codes
-from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding
 from weave.api.diagnosis.ignored_labels import find_ignored_keys, ignored_label_finding, mark_unusable_labels
 from weave.api.monitoring.workloads import identify_workload
 from weave.api.text.ids import short_id
-from weave.api.traffic.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
+from weave.api.traffic.services import LABEL, ONE_OFF_LABEL
 from weave.api.traffic.via import FORWARDER_LABEL
 from weave.controllers.component import CheckInputs, Component
 from weave.controllers.containers.lifecycle import AttachmentManager
-from weave.errors import WeaveError
-from weave.logs import fields
-from weave.model.addresses import IPNetwork
 from weave.model.containers.labels import (
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
@@ -39,13 +27,9 @@ from weave.model.containers.labels import (
 from weave.model.containers.policy_labels import encode_policy_labels
 from weave.model.containers.withheld_labels import MAX_TRAEFIK_LABELS, traefik_keys
 
-log = logging.getLogger("weave.containers")
-
 LABELS_OF_TOOLS = ("com.docker.", "desktop.docker.", "org.opencontainers.", *TRAEFIK_CONFIG_PREFIXES)
 SYSTEM_PATHS = ("/dev", "/proc", "/run", "/sys", "/var/run", "/etc/localtime", "/etc/timezone")
 """The paths in a container at which a mount stores no data of the application."""
-
-DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[object]]
 
 
 def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
@@ -64,7 +48,7 @@ def _select_public_labels(labels: Labels) -> dict[str, str]:
     workload. The project is a policy namespace, so a container whose own labels leave no room for the two is marked
     with `LABELS_UNKNOWN`, and policies fail closed for it.
     """
-    name = labels.get(LABEL, "").partition(" ")[0]
+    name = "".join(labels.get(LABEL, "").split()[:1])
     labels = encode_policy_labels({**labels, LABEL: name} if name else labels)
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
@@ -102,53 +86,3 @@ def build_ignored_label_component(containers: AttachmentManager) -> Component:
                     yield replace(ignored_label_finding(THIS_HOST, name, key), container=ContainerRef(container, name))
 
     return Component(name="ignored labels", warnings=list_findings, check=CheckInputs(findings=list_findings))
-
-
-class LabelledServices:
-    """Defines the services that the containers of one runtime declare, and reports the labels that have no effect."""
-
-    def __init__(self, containers: AttachmentManager, define: DefineService) -> None:
-        """Store the callback `define`, which creates a service and must be idempotent."""
-        self._attachment_manager = containers
-        self._define_service = define
-        self._warnings_by_container: dict[str, str] = {}
-        """The warning for each container whose label has no effect."""
-
-    def warnings(self) -> list[Finding]:
-        """Return a warning for each attached container whose label `weave.service` has no effect."""
-        return [
-            codes.SERVICE_LABEL_INVALID.finding(message=text).affecting(container)
-            for container, text in sorted(self._warnings_by_container.items())
-            if self.list_subnets(container)
-        ]
-
-    def forget(self, container: str) -> None:
-        """Drop the warning about a container."""
-        self._warnings_by_container.pop(container, None)
-
-    def list_subnets(self, container: str) -> list[IPNetwork]:
-        """Return the subnets in which a container is attached."""
-        subnets = {
-            address.network
-            for attachment in self._attachment_manager.attachments()
-            if attachment.container == container
-            for address in attachment.addresses
-        }
-        return sorted(subnets, key=str)
-
-    async def define(self, container: str, display_name: str, label: str) -> None:
-        """Define the service of an attached container. `label` is the value of its label `weave.service`."""
-        subnets = self.list_subnets(container)
-        if not subnets:
-            return
-        self.forget(container)
-        try:
-            await self._define_service(parse_service_label(label), list(map(DynamicIpRequest, subnets)))
-        except WeaveError as exc:
-            self._warnings_by_container[container] = (
-                f"the label {LABEL}={label[:80]!r} of container {display_name} has no effect: {exc}"
-            )
-            log.warning(
-                "cannot create the service declared in a container's label",
-                extra=fields(container=display_name, label=LABEL, reason=exc),
-            )

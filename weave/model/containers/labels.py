@@ -27,6 +27,9 @@ COMPOSE_PROJECT = "com.docker.compose.project"
 COMPOSE_SERVICE = "com.docker.compose.service"
 """The labels that Docker Compose and podman-compose set for a container."""
 COMPOSE_PREFIX = "com.docker.compose."
+COMPOSE_CONFIG_HASH = "com.docker.compose.config-hash"
+_COMPOSE_VERSION = "com.docker.compose.version"
+_PRE_START_SINCE = (5, 3)
 COMPOSE_IMAGE = "com.docker.compose.image"
 """Docker Compose 2 sets this label to the id of the container's image."""
 TRAEFIK_CONFIG_PREFIXES = ("traefik.http", "traefik.tcp", "traefik.udp", "traefik.tls")
@@ -104,6 +107,17 @@ def compose_service_of(labels: Labels) -> tuple[str, str] | None:
     project = labels.get(COMPOSE_PROJECT)
     service = labels.get(COMPOSE_SERVICE)
     return (project, service) if project and service else None
+
+
+def may_be_init_container(labels: Labels) -> bool:
+    """Return whether Compose may have created a container for `pre_start`.
+
+    Compose 5.3 sets only the project, the service and its version, as it does on the images that it builds.
+    """
+    if compose_service_of(labels) is None or COMPOSE_CONFIG_HASH in labels or _COMPOSE_VERSION not in labels:
+        return False
+    version = tuple(map(int, re.findall("[0-9]{1,4}", labels[_COMPOSE_VERSION])))
+    return not version or version >= _PRE_START_SINCE  # some builds of Compose have an empty version
 
 
 def workload_name_of(name: str) -> str:

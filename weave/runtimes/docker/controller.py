@@ -9,7 +9,6 @@ from pathlib import Path
 import trio
 
 from store import Store
-from weave.api.diagnosis.findings import Finding
 from weave.api.server.app import ApiStatistics
 from weave.api.server.serve import serve_app
 from weave.clock import sleep_aligned_to_second
@@ -19,7 +18,6 @@ from weave.controllers.containers.ips.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.controllers.containers.runtime_labels import DefineService, LabelledServices
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.logs import fields
@@ -51,7 +49,6 @@ from weave.runtimes.docker.failures import DockerFailures
 from weave.runtimes.docker.forward_policy import ForwardPolicyManager
 from weave.runtimes.docker.hairpin import HairpinRule
 from weave.runtimes.docker.removal import remove_gateway_network, remove_networks
-from weave.runtimes.docker.service_labels import ServiceLabelController
 from weave.runtimes.secondary.controller import SecondaryInterfaceController
 from weave.system.reconciler import Reconciler
 
@@ -76,7 +73,6 @@ class DockerIntegration:
     dns_controller: DockerDnsController
     reattacher: ContainerReattacher
     secondary_networks: DockerSecondaryNetworks
-    service_labels: ServiceLabelController
     event_watcher: DockerEventWatcher
     ipam_driver: DockerIpamDriver
     network_controller: NetworkController
@@ -94,11 +90,8 @@ class DockerIntegration:
             name="Docker",
             on_containers_changed=self._on_containers_changed,
             tasks=(self.run, self.guard_forwarding),
-            warnings=self._list_warnings,
+            warnings=self.hairpin_rule.list_warnings,
         )
-
-    def _list_warnings(self) -> list[Finding]:
-        return [*self.service_labels.warnings(), *self.hairpin_rule.list_warnings()]
 
     def _on_containers_changed(self) -> None:
         self.bridge_services.reconciler.trigger()
@@ -180,7 +173,6 @@ def build_docker_integration(
     runtime_inventory: RuntimeInventory,
     secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
-    define_service: DefineService,
     build_connectivity: Callable[[DockerDaemon, ContainerCache], ConnectivityController],
 ) -> DockerIntegration:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
@@ -225,8 +217,6 @@ def build_docker_integration(
     reattacher = ContainerReattacher(store, cache, containers, datapath)
     secondary_networks = DockerSecondaryNetworks(store, cache, secondary_interfaces)
     secondary_interfaces.on_attached.subscribe(secondary_networks.handle_attach)
-    service_labels = ServiceLabelController(cache, LabelledServices(containers, define_service))
-    driver.on_identified.subscribe(service_labels.define_service)
     watcher.on_stream_opened.subscribe(process.mark_serving, cache.handle_connected, connectivity.handle_connected)
     watcher.on_connected.subscribe(
         policy.on_docker_started, networks.isolation.ensure_rules_loaded, reattacher.update_stored_specs
@@ -241,7 +231,6 @@ def build_docker_integration(
         dns_controller=names,
         reattacher=reattacher,
         secondary_networks=secondary_networks,
-        service_labels=service_labels,
         event_watcher=watcher,
         ipam_driver=addresses,
         network_controller=networks,

@@ -45,7 +45,6 @@ def build(
         runtime_inventory=core.runtime_inventory,
         secondary_interfaces=secondary_interfaces,
         gateways=lambda: core.exposure.exposed_ips_with_masquerade,
-        define_service=partial(services.commands.add, from_label=True),
         build_connectivity=partial(build_connectivity, core, ports),
     )
     primary_ips = PrimaryIpController(

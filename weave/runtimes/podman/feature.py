@@ -9,7 +9,6 @@ import trio
 
 from weave.cni.request import RawCniRequest
 from weave.controllers.component import Feature
-from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.lazy import LazyFeature, late_import
 from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.controllers.router_core import RouterCore
@@ -23,12 +22,12 @@ if TYPE_CHECKING:
 
 
 def build(
-    core: RouterCore, ports: PublishedPorts, define_service: DefineService, restart: Callable[[], Awaitable[None]]
+    core: RouterCore, ports: PublishedPorts, restart: Callable[[], Awaitable[None]]
 ) -> Feature[Callable[[RawCniRequest], Awaitable[str]]]:
     """Build the handler of netavark's requests. `restart` restarts the router after an upgrade."""
     podman = LazyFeature(
         "Podman support",
-        partial(_build_plugin, core, ports, define_service),
+        partial(_build_plugin, core, ports),
         core.component_registry,
         has_previous_state=partial(_has_podman_state, core),
         restart=restart,
@@ -67,14 +66,14 @@ async def _has_podman_state(core: RouterCore) -> bool:
     )
 
 
-def _build_plugin(core: RouterCore, ports: PublishedPorts, define_service: DefineService) -> NetavarkPlugin:
+def _build_plugin(core: RouterCore, ports: PublishedPorts) -> NetavarkPlugin:
     from weave.runtimes.podman.controller import PodmanController
     from weave.runtimes.podman.labels import PodmanLabelController
     from weave.runtimes.podman.plugin import NetavarkPlugin
 
     settings = core.settings
     controller = PodmanController(core.networks, core.containers, core.exposure, core.runtime_inventory)
-    labels = PodmanLabelController(core.containers, define_service)
+    labels = PodmanLabelController(core.containers)
 
     async def describe_containers() -> list[ContainerDetails]:
         return labels.describe_containers(controller.health)

@@ -1,4 +1,4 @@
-"""Give Podman's containers their labels, and define the services that the label `weave.service` declares.
+"""Give Podman's containers their labels.
 
 Podman passes no labels to netavark or CNI plugins. The router reads them from Podman's database before it attaches a
 container, so policy applies from the first packet. It reads them again after its own start, while they are unknown,
@@ -15,10 +15,9 @@ import trio
 from weave.api.control import ContainerAttachment
 from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels, find_misspelt_policy_labels
 from weave.api.text.ids import short_id
-from weave.api.traffic.services import LABEL as SERVICE_LABEL
 from weave.controllers.component import Component
 from weave.controllers.containers.lifecycle import AttachmentManager
-from weave.controllers.containers.runtime_labels import DefineService, LabelledServices, labels_for_policy_selectors
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.errors import EnvironmentFailure, LocalError
 from weave.hooks import Hook
@@ -99,7 +98,7 @@ def _check_label_limits(container: PodmanContainer) -> PodmanContainer | Unusabl
 class PodmanLabelController:
     """Keeps the labels of this host's Podman attachments equal to those in Podman's database."""
 
-    def __init__(self, containers: AttachmentManager, define: DefineService, proc: Path = PROC) -> None:
+    def __init__(self, containers: AttachmentManager, proc: Path = PROC) -> None:
         self.on_labels_read = Hook[[]]()
         self._attachment_manager = containers
         self._finder = ContainerFinder(proc)
@@ -107,28 +106,18 @@ class PodmanLabelController:
         """One thread at a time: closing a file releases all POSIX locks that the process has on the file."""
         self._containers: dict[str, PodmanContainer] = {}
         """The attached containers whose labels this router process has read."""
-        self._labelled_services = LabelledServices(containers, define)
-        self._defined_services: dict[str, object] = {}
-        """The label and the attachments with which each container's service was last defined."""
         self.reconciler = Reconciler(
             "podman-labels",
             self._reconcile_labels,
             debounce_s=DEBOUNCE_S,
             impact="the labels of Podman containers are not up to date",
         )
-        self.service_reconciler = Reconciler(
-            "podman-services", self._reconcile_services, impact="the label weave.service has no effect with Podman"
-        )
         self.component = Component(
-            name="Podman labels",
-            tasks=(self.reconciler.run, self._run_service_reconciler),
-            on_containers_changed=self.reconciler.trigger,
-            warnings=self._labelled_services.warnings,
+            name="Podman labels", tasks=(self.reconciler.run,), on_containers_changed=self.reconciler.trigger
         )
 
     async def read_labels(self, container_id: str) -> Labels:
         """Return the labels for a container that is about to be attached, or unknown labels that deny all."""
-        self._defined_services.pop(container_id, None)  # each start of a container defines its service
         results = await trio.to_thread.run_sync(self._finder.find, [container_id], limiter=self._finder_limiter)
         container = results[container_id]
         if isinstance(container, UnusableLabels):
@@ -171,7 +160,6 @@ class PodmanLabelController:
                 labels = choose_labels(attachment, previous.get(attachment.container), results[attachment.container])
                 await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
         self._containers |= {key: result for key, result in results.items() if isinstance(result, PodmanContainer)}
-        self.service_reconciler.trigger()
         if self._containers != previous:
             self.on_labels_read()
         if any(container.is_pod for container in self._containers.values()):
@@ -196,25 +184,6 @@ class PodmanLabelController:
             return self._finder.find_changed_pods(pods) | (self._finder.find(unread) if unread else {})
 
         return await trio.to_thread.run_sync(find, limiter=self._finder_limiter)
-
-    async def _run_service_reconciler(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        task_status.started()  # a definition waits for components that start later
-        await self.service_reconciler.run()
-
-    async def _reconcile_services(self) -> None:
-        macs: dict[str, list[str]] = {}
-        for attachment in self._list_attachments():
-            macs.setdefault(attachment.container, []).append(attachment.mac)
-        for container_id in sorted(self._defined_services.keys() - macs.keys()):
-            del self._defined_services[container_id]
-            self._labelled_services.forget(container_id)
-        for container_id, container_macs in macs.items():
-            container = self._containers.get(container_id)
-            if container is None or not (label := container.labels.get(SERVICE_LABEL)):
-                continue
-            if self._defined_services.get(container_id) != (label, container_macs):
-                await self._labelled_services.define(container_id, container.name, label)
-                self._defined_services[container_id] = (label, container_macs)
 
     def _list_attachments(self) -> list[ContainerAttachment]:
         """Return Podman's attachments, except those whose container has exited."""

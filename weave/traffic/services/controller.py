@@ -20,6 +20,7 @@ from weave.hooks import AsyncHook, Hook
 from weave.system.reconciler import Reconciler
 from weave.traffic.services.backends.backend_controller import BackendController
 from weave.traffic.services.definitions.commands import ServiceCommands
+from weave.traffic.services.definitions.labels import ServiceLabelController
 from weave.traffic.services.definitions.placement import ServicePlacementController
 from weave.traffic.services.definitions.registry import ServiceRegistry
 from weave.traffic.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Service
@@ -37,6 +38,7 @@ class ServiceController:
         *,
         registry: ServiceRegistry,
         commands: ServiceCommands,
+        labels: ServiceLabelController,
         backends: BackendController,
         tables: ServiceTableController,
         status: ServiceStatusReader,
@@ -44,6 +46,7 @@ class ServiceController:
     ) -> None:
         self.state = state
         self.commands = commands
+        self.labels = labels
         self.backends = backends
         self.tables = tables
         self.status = status
@@ -75,6 +78,7 @@ class ServiceController:
         drains = self.backends.drains.replicated_drains
         return Component(
             name="services",
+            parts=(self.labels.component,),
             tasks=(self.run,),
             gossip_handlers={
                 DEFINITIONS.channel: definitions.receive,
@@ -112,6 +116,7 @@ class ServiceController:
             await self.wait_for_imported_services()
             self.tables.start_updates(nursery)
             nursery.start_soon(self._placement.reconciler.run)
+            nursery.start_soon(self.labels.reconciler.run)
             await trio.sleep(FIRST_REPORT_S)
             nursery.start_soon(self._resync.run)
             nursery.start_soon(self._garbage_collection.run)

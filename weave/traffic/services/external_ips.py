@@ -47,8 +47,11 @@ class ExternalIpController:
         """The services that have external IPs."""
         self._dnat.mark_backend_pools_incomplete(SOURCE)
 
-    async def allocate(self, spec: ServiceSpec) -> tuple[IPAddress, ...]:
-        """Return the external IPs for a new or changed service; raise `LocalError` if they are not available."""
+    async def allocate(self, spec: ServiceSpec, preferred: Sequence[IPAddress] = ()) -> tuple[IPAddress, ...]:
+        """Return the external IPs for a new or changed service; raise `LocalError` if they are not available.
+
+        `any` gets one of the `preferred` IPs if that IP is free.
+        """
         present = self._state.definitions.get(spec.name)
         current = () if present is None else present.external_ips
         addresses = [*_explicit_external_ips(spec)]
@@ -63,7 +66,7 @@ class ExternalIpController:
             if present is not None and allocated:
                 addresses += [await self._keep_or_reallocate(present, spec, address) for address in allocated]
             else:
-                addresses += await self._allocate_from_range(self._external_range.families)
+                addresses += await self._allocate_from_range(self._external_range.families, preferred)
         return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
 
     async def apply(self, addresses: Sequence[IPAddress]) -> None:
@@ -139,7 +142,9 @@ class ExternalIpController:
             )
         _refuse_port_conflicts(find_port_conflicts(spec, address, self._state.services().values()))
 
-    async def _allocate_from_range(self, versions: Iterable[int]) -> list[IPAddress]:
+    async def _allocate_from_range(
+        self, versions: Iterable[int], preferred: Sequence[IPAddress] = ()
+    ) -> list[IPAddress]:
         """Return an unused address of each of these IP versions in --external-range."""
         if not self._external_range:
             raise LocalError(
@@ -147,7 +152,7 @@ class ExternalIpController:
                 "address, or restart the router with that option",
                 router_option="--external-range",
             )
-        return [await self._find_unused_address(version) for version in sorted(versions)]
+        return [await self._find_unused_address(version, preferred) for version in sorted(versions)]
 
     def _used_addresses(self) -> set[IPAddress]:
         return {
@@ -156,10 +161,12 @@ class ExternalIpController:
             *(address for service in self._state.services().values() for address in service.external_ips),
         }
 
-    async def _find_unused_address(self, version: int) -> IPAddress:
+    async def _find_unused_address(self, version: int, preferred: Sequence[IPAddress]) -> IPAddress:
         conflicts = set[IPAddress]()
         while len(conflicts) < MAX_CONFLICTS:
-            address = self._external_range.first_free(version, self._used_addresses() | conflicts)
+            used = self._used_addresses() | conflicts
+            free = (ip for ip in preferred if ip.version == version and ip in self._external_range and ip not in used)
+            address = next(free, None) or self._external_range.first_free(version, used)
             if address is None:
                 raise LocalError(
                     f"--external-range ({self._external_range}) is exhausted; specify an address, or restart the "

@@ -15,6 +15,7 @@ from weave.traffic.services.backends.local_backends import LocalBackendTracker
 from weave.traffic.services.balancer import ClientSideLoadBalancer
 from weave.traffic.services.controller import ServiceController
 from weave.traffic.services.definitions.commands import ServiceCommands
+from weave.traffic.services.definitions.labels import ServiceLabelController
 from weave.traffic.services.definitions.placement import ServiceMemberFinder
 from weave.traffic.services.definitions.registry import ServiceRegistry
 from weave.traffic.services.destinations import routes as destination_routes
@@ -70,7 +71,7 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
         controller=services,
         parts=(replies.component, publisher.component, services.component, services.status.component),
         api_operations=(
-            *routes.api_operations(services.commands, services.status),
+            *routes.api_operations(services.commands, services.status, services.labels),
             *destination_routes.api_operations(destinations),
         ),
         wait_until_published=wait_until_published,
@@ -147,6 +148,7 @@ def _build_controller(
         core.address_claims.set_service_ips,
         tables.external_ips,
         ServiceMemberFinder(core.address_manager, core.networks.registry, core.name_registrar, endpoints),
+        core.state_store,
     )
     dns_names = ServiceNameRegistrar(state, core.name_registrar)
     tables.before_update.subscribe(dns_names.omit_unused_service_ips)
@@ -170,8 +172,23 @@ def _build_controller(
         hosts=core.hosts.directory,
         container_ranges=core.settings.container_ranges,
     )
+    labels = ServiceLabelController(
+        state,
+        commands,
+        store=core.state_store,
+        runtime_inventory=core.runtime_inventory,
+        attachments=core.containers.attachments,
+        endpoints=endpoints,
+    )
     return ServiceController(
-        state, registry=registry, commands=commands, backends=backends, tables=tables, status=status, synced=core.synced
+        state,
+        registry=registry,
+        commands=commands,
+        labels=labels,
+        backends=backends,
+        tables=tables,
+        status=status,
+        synced=core.synced,
     )
 
 

@@ -8,7 +8,8 @@
                     "hp": preferred VIP owners, "hx": excluded VIP owners,
                     "f": the `Placement`,
                     "t": targets outside the network, "tv": the hosts that forward to them, "ts": their site,
-                    "ph": the hosts that publish the ports}
+                    "ph": the hosts that publish the ports,
+                    "l": the workloads whose labels declare the service, "la": the container whose label has set it}
                     or {"v": version} for a tombstone
 `backends`   key    the name of the service
              value  map {"b": [[address, state, reason], ...] for the backends on the publishing host,
@@ -52,6 +53,8 @@ MAX_ADDRESSES = 16
 MAX_BACKENDS = 400
 """The maximum number of backends per service and host. A gossip entry holds 32 KiB."""
 MAX_REASON_CHARACTERS = 24
+MAX_OWNERS = 64
+"""The limit of workloads that declare one service."""
 
 
 class BackendState(IntEnum):
@@ -85,6 +88,10 @@ class Service:
     """The service IPs: one in each subnet whose containers can use the service."""
     external_ips: tuple[IPAddress, ...] = ()
     placement: Placement = Placement.UNSPECIFIED
+    owners: tuple[str, ...] = ()
+    """The workloads whose labels declare the service (see `definitions.ownership`)."""
+    author: str = ""
+    """The container whose label has set `spec`."""
 
     @property
     def fixed_via_subnets(self) -> list[str]:
@@ -142,6 +149,8 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
             body |= {"t": [*spec.targets], "tv": [*spec.via_hosts], "ts": spec.site}
         if spec.publish_hosts:
             body["ph"] = [*spec.publish_hosts]
+        if service.owners:
+            body |= {"l": [*service.owners], "la": service.author}
     return pack(body)
 
 
@@ -187,6 +196,8 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
         addresses,
         tuple(check_vip(parse_address(address)) for address in texts("o", "the external IP")),
         Placement(expect_int(body.get("f", 0), "a placement", high=max(Placement))),
+        texts("l", "the owner", MAX_OWNERS),
+        expect_str(body.get("la", ""), "a container"),
     )
 
 

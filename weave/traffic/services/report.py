@@ -81,3 +81,5 @@ def _add_optional_keys(report: ServiceReport, service: Service) -> None:
         report["Site"] = spec.site
     if spec.publish_hosts:
         report["Publish"] = [*spec.publish_hosts]
+    if service.owners:
+        report["Owners"] = [*service.owners]

@@ -16,6 +16,7 @@ from weave.api.traffic.services import (
 from weave.api.traffic.via import forwarder_selector, parse_targets
 from weave.api.traffic.vip import parse_nicknames
 from weave.traffic.services.definitions.commands import ServiceCommands
+from weave.traffic.services.definitions.labels import ServiceLabelController
 from weave.traffic.services.status import ServiceStatusReader
 from weave.traffic.vip.routes import OWNER_FIELDS, read_owner_policy
 
@@ -78,6 +79,7 @@ _SERVICE_FIELDS = (
 )
 _status_api = OperationTable[ServiceStatusReader]("services")
 _api = OperationTable[ServiceCommands]("services")
+_label_api = OperationTable[ServiceLabelController]("services")
 
 
 @_status_api.route("GET", "/service", "List the services and their backends", "the services, as text or as JSON")
@@ -146,6 +148,14 @@ async def _remove_service(commands: ServiceCommands, call: ApiCall) -> ApiReply:
     return DONE
 
 
-def api_operations(commands: ServiceCommands, status: ServiceStatusReader) -> tuple[Operation, ...]:
+@_label_api.route("DELETE", "/project/{project}/services", "Remove the services of a Compose project", "nothing")
+async def _release_project(labels: ServiceLabelController, call: ApiCall) -> ApiReply:
+    await labels.release_project(call.path_parameters["project"])
+    return DONE
+
+
+def api_operations(
+    commands: ServiceCommands, status: ServiceStatusReader, labels: ServiceLabelController
+) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
-    return (*_status_api.bind(status), *_api.bind(commands))
+    return (*_status_api.bind(status), *_api.bind(commands), *_label_api.bind(labels))

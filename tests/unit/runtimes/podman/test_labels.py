@@ -3,15 +3,13 @@
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.api.address_request import DynamicIpRequest
-from weave.api.control import AttachSpec, DetachSpec
-from weave.api.traffic.services import parse_service_label
+from weave.api.control import AttachSpec
 from weave.errors import EnvironmentFailure
 from weave.model.containers.labels import MAX_LABELS, Labels
 from weave.runtimes.podman.database import PodmanContainer, read_containers
@@ -76,7 +74,7 @@ def test_only_podman_is_asked_for_the_labels_of_a_cni_container() -> None:
 async def test_unknown_labels_fail_closed_until_the_database_is_readable(network: str, tmp_path: Path) -> None:
     database = add_process(tmp_path, 7, "podman") / DEFAULT_DATABASE
     async with fake_host() as host:
-        controller = PodmanLabelController(host.containers, AsyncMock(), tmp_path)
+        controller = PodmanLabelController(host.containers, tmp_path)
         await attach(host, tmp_path, await controller.read_labels(ID), network)
         with pytest.raises(EnvironmentFailure, match="no database"):
             await controller.reconciler.reconcile_now()
@@ -93,7 +91,7 @@ async def test_a_container_of_an_earlier_release_gets_its_labels(network: str, s
     store_config(add_process(tmp_path, 7, "conmon") / DEFAULT_DATABASE, ID, labels=labels)
     async with fake_host() as host:
         await attach(host, tmp_path, stored, network)
-        await PodmanLabelController(host.containers, AsyncMock(), tmp_path).reconciler.reconcile_now()
+        await PodmanLabelController(host.containers, tmp_path).reconciler.reconcile_now()
         assert labels_of(host) == {**APP, **stored}
 
 
@@ -104,7 +102,7 @@ async def test_a_restart_without_the_database_keeps_only_labels_from_podman(
     async with fake_host() as host:
         await attach(host, tmp_path, stored)
         with pytest.raises(EnvironmentFailure):
-            await PodmanLabelController(host.containers, AsyncMock(), tmp_path).reconciler.reconcile_now()
+            await PodmanLabelController(host.containers, tmp_path).reconciler.reconcile_now()
         assert labels_of(host) == expected
 
 
@@ -113,7 +111,7 @@ async def test_a_pod_has_the_labels_of_the_containers_in_its_network_namespace(t
     store_config(database, "p", table="PodConfig", labels={"tier": "pod"})
     store_config(database, ID, pod="p", pause=True)
     async with fake_host() as host:
-        controller = PodmanLabelController(host.containers, AsyncMock(), tmp_path)
+        controller = PodmanLabelController(host.containers, tmp_path)
         await attach(host, tmp_path, await controller.read_labels(ID))
         assert labels_of(host) == {"tier": "pod"}
         store_config(database, "b", pod="p", netNsCtr=ID, createdTime="2", labels={"app": "new", "b": "1"})
@@ -132,7 +130,7 @@ async def test_a_pod_is_closed_by_a_new_member_whose_label_cannot_be_enforced(la
     store_config(database, "p", table="PodConfig", labels={})
     store_config(database, ID, pod="p", pause=True)
     async with fake_host() as host:
-        controller = PodmanLabelController(host.containers, AsyncMock(), tmp_path)
+        controller = PodmanLabelController(host.containers, tmp_path)
         await attach(host, tmp_path, await controller.read_labels(ID))
         for member, member_labels in (("db", labels), ("later", {"padding": "x" * 5000})):
             store_config(database, member, pod="p", netNsCtr=ID, labels=member_labels)
@@ -142,25 +140,11 @@ async def test_a_pod_is_closed_by_a_new_member_whose_label_cannot_be_enforced(la
             assert "weave.egress" not in labels_of(host)
 
 
-async def test_each_start_of_a_container_defines_its_service_once(tmp_path: Path) -> None:
-    store_config(add_process(tmp_path, 7, "podman") / DEFAULT_DATABASE, ID, labels={"weave.service": "shop 80"})
-    define = AsyncMock()
-    async with fake_host() as host:
-        controller = PodmanLabelController(host.containers, define, tmp_path)
-        for starts in (1, 2):
-            await attach(host, tmp_path, await controller.read_labels(ID))
-            await controller.service_reconciler.reconcile_now()
-            await controller.service_reconciler.reconcile_now()
-            assert (define.await_count, labels_of(host)) == (starts, {"weave.service": "shop"})
-            await host.containers.detach(DetachSpec(ID))
-    assert define.await_args_list[0].args[0] == parse_service_label("shop 80")
-
-
 @pytest.mark.parametrize("has_restarted", [False, True])
 async def test_a_misspelt_label_closes_a_container_from_its_next_start(has_restarted: bool, tmp_path: Path) -> None:
     store_config(add_process(tmp_path, 7, "conmon") / DEFAULT_DATABASE, ID, labels={"weave.alow": "web"})
     async with fake_host() as host:
-        at_start = await PodmanLabelController(host.containers, AsyncMock(), tmp_path).read_labels(ID)
+        at_start = await PodmanLabelController(host.containers, tmp_path).read_labels(ID)
         await attach(host, tmp_path, at_start if has_restarted else {"weave.alow": "web"})
-        await PodmanLabelController(host.containers, AsyncMock(), tmp_path).reconciler.reconcile_now()
+        await PodmanLabelController(host.containers, tmp_path).reconciler.reconcile_now()
         assert labels_of(host).get("weave.allow") == ("" if has_restarted else None)

@@ -74,7 +74,7 @@ async def podman_host(
         plugin = NetavarkPlugin(
             networks=networks,
             controller=controller,
-            labels=PodmanLabelController(home.containers, AsyncMock()),
+            labels=PodmanLabelController(home.containers),
             containers=home.containers,
             address_manager=home.address_manager,
             exposure=home.exposure,

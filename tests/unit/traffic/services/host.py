@@ -79,6 +79,8 @@ class Host:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.attachments: list[ContainerAttachment] = []
+        self.remote_endpoints: list[Endpoint] = []
+        self.runtime_inventory = RuntimeInventory()
         self.host_addresses: list[IPAddress] = []
         self.unhealthy: set[str] = set()
         self.addresses = Addresses()
@@ -158,7 +160,7 @@ class Host:
             address_claims=self.gossiped,
             name_registrar=self.name_registrar,
             networks=SimpleNamespace(registry=self.networks, previous_addresses=self.previous_addresses),
-            runtime_inventory=RuntimeInventory(),
+            runtime_inventory=self.runtime_inventory,
             selector_keys=SimpleNamespace(set_feature_keys=lambda *_: None),
         )
         vips = VipFeature(router)
@@ -210,9 +212,11 @@ class Host:
         }
 
     def _endpoints(self) -> list[Endpoint]:
-        return [
-            Endpoint(local.mac, local.addresses, local.container, local.interface, ME) for local in self.attachments
-        ]
+        local = (
+            Endpoint(row.mac, row.addresses, row.container, row.interface, ME, labels=row.labels)
+            for row in self.attachments
+        )
+        return [*local, *self.remote_endpoints]
 
     def _patch(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(managed, "host_nftables", lambda: self.kernel)

@@ -24,6 +24,7 @@ from weave.model.addresses import ip_network, parse_address, parse_ip_interface,
 from weave.model.networks import NetworkMap
 from weave.traffic.services.backends import local_backends
 from weave.traffic.services.definitions import commands
+from weave.traffic.services.definitions.ownership import Declarer
 from weave.traffic.services.findings import START_S
 from weave.traffic.services.gossip import BackendState
 
@@ -71,7 +72,7 @@ async def test_a_projects_own_container_keeps_its_name(host: Host, autojump_cloc
 async def test_a_label_can_neither_replace_the_service_nor_join_it(host: Host, autojump_clock: MockClock) -> None:
     await host.services.commands.add(VIA)
     with pytest.raises(Conflict, match="only `weave service add` can change it"):
-        await host.services.commands.add(parse_service_label("nas 445"), from_label=True)
+        await host.services.commands.add(parse_service_label("nas 445"), declarer=Declarer("c1", "shop/web"))
     assert labels_for_policy_selectors({FORWARDER_LABEL: "nas"}) == {}
 
 

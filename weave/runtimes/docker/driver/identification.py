@@ -40,7 +40,7 @@ class ContainerIdentifier:
         containers: AttachmentManager,
         sandboxes: SandboxTracker,
         policy_labels: PolicyLabelRecord,
-        on_identified: Callable[[Sandbox, DockerContainer, ListedEndpoint], None],
+        on_identified: Callable[[Sandbox, ListedEndpoint], None],
     ) -> None:
         """`on_identified` is called for each endpoint whose provisional container id has been replaced."""
         self._daemon = daemon
@@ -101,7 +101,7 @@ class ContainerIdentifier:
                 if not is_provisional(attachment):
                     await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
                 elif sandbox := await self._sandboxes.identify(endpoint.endpoint_id, container, labels):
-                    self._on_identified(sandbox, container, endpoint)
+                    self._on_identified(sandbox, endpoint)
                 return
 
     async def _close(self, attachments: Sequence[ContainerAttachment]) -> None:

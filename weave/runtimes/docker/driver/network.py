@@ -108,8 +108,6 @@ class DockerDriver:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self.on_gwbridge_needed = AsyncHook[[]]()
         """Called before Docker connects a container to `docker_gwbridge`, unless Docker's API is unresponsive."""
-        self.on_identified = AsyncHook[[DockerContainer]]()
-        """Called with a running container that had a provisional id when it started."""
         self._local_peer = local_peer
         self._daemon = daemon
         self._cache = cache
@@ -182,10 +180,8 @@ class DockerDriver:
             task_status.started()
             await self._reconciler.run()
 
-    def _resume_start(self, sandbox: Sandbox, container: DockerContainer, endpoint: ListedEndpoint) -> None:
+    def _resume_start(self, sandbox: Sandbox, endpoint: ListedEndpoint) -> None:
         self._run_in_background(self._sandboxes.resume_start, sandbox, endpoint.endpoint_id, endpoint.network_id)
-        for subscriber in self.on_identified:
-            self._run_in_background(subscriber, container)
         self._schedule_resync()
 
     async def _resync_if_attached(self, container: DockerContainer) -> None:

@@ -9,7 +9,6 @@ and starts only containers that have run before: these get only the labels that 
 
 import json
 import logging
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, cast
 
@@ -19,7 +18,14 @@ from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels
 from weave.api.traffic.services import ONE_OFF_LABEL
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, LABELS_UNKNOWN, Labels, compose_service_of
+from weave.model.containers.labels import (
+    COMPOSE_CONFIG_HASH,
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    LABELS_UNKNOWN,
+    Labels,
+    may_be_init_container,
+)
 from weave.model.containers.policy_labels import DENY_ALL, POLICY_LABELS
 from weave.runtimes.docker.client.engine import DockerApiClient, translate_parse_errors
 
@@ -28,9 +34,6 @@ log = logging.getLogger("weave.docker")
 TABLE = "router.docker.policy_labels"
 SERVICE_UNKNOWN = "service-unknown"
 """The value of `LABELS_UNKNOWN` for an init container whose service's labels Docker has not reported."""
-_CONFIG_HASH = "com.docker.compose.config-hash"
-_COMPOSE_VERSION = "com.docker.compose.version"
-_PRE_START_SINCE = (5, 3)
 
 
 async def inherit_policy_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
@@ -39,7 +42,7 @@ async def inherit_policy_labels(engine: DockerApiClient, container: str, labels:
     If Docker does not report these in time, the init container is closed and marked with `SERVICE_UNKNOWN`.
     """
     labels = close_misspelt_policy_labels(labels)
-    if not _may_be_init_container(labels):
+    if not may_be_init_container(labels):
         return labels
     try:
         with translate_parse_errors(f"the Compose service of container {container[:12]}"):
@@ -47,14 +50,6 @@ async def inherit_policy_labels(engine: DockerApiClient, container: str, labels:
     except EnvironmentFailure as exc:
         log.warning("cannot read the policy labels of a Compose service", extra=fields(container=container, reason=exc))
         return {**labels, LABELS_UNKNOWN: SERVICE_UNKNOWN, **DENY_ALL}
-
-
-def _may_be_init_container(labels: Labels) -> bool:
-    """Compose 5.3 sets only the project, the service and its version, as it does on the images that it builds."""
-    if compose_service_of(labels) is None or _CONFIG_HASH in labels or _COMPOSE_VERSION not in labels:
-        return False
-    version = tuple(map(int, re.findall("[0-9]{1,4}", labels[_COMPOSE_VERSION])))
-    return not version or version >= _PRE_START_SINCE  # some builds of Compose have an empty version
 
 
 async def _read_inherited_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
@@ -75,7 +70,7 @@ async def _read_inherited_labels(engine: DockerApiClient, container: str, labels
 
 
 def _is_replica(labels: Labels) -> bool:
-    return _CONFIG_HASH in labels and labels.get(ONE_OFF_LABEL) != "True"
+    return COMPOSE_CONFIG_HASH in labels and labels.get(ONE_OFF_LABEL) != "True"
 
 
 class PolicyLabelRecord:

@@ -23,6 +23,7 @@ from weave.traffic.balancing.pools import PROTOCOL_NUMBERS
 from weave.traffic.services.backends.health import RECHECK_S, BackendHealth
 from weave.traffic.services.backends.health_checks import run_health_check
 from weave.traffic.services.definitions.networks import Member
+from weave.traffic.services.definitions.ownership import admits_backend
 from weave.traffic.services.gossip import Backend, BackendState, Service
 from weave.traffic.services.replies.controller import ReplyRouteState
 from weave.traffic.vip.kernel.container_route import ROUTE_CHECK_INTERVAL_S, find_output_device, routes_through_weave
@@ -115,7 +116,7 @@ class LocalBackendTracker:
             names = names_of(attachment)
             labels = with_compose_labels(names, attachment.labels)
             for name, service in services.items():
-                if not service.spec.selects_container(names, labels):
+                if not service.spec.selects_container(names, labels) or not admits_backend(service, attachment.labels):
                     continue
                 subnets = members.setdefault(name, {}).setdefault(attachment.container, set())
                 subnets.update(address.network for address in attachment.addresses)

@@ -1,6 +1,6 @@
 """The commands that change a service: validate the change, store it, and wait until it works on this host."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.errors import Conflict
@@ -12,6 +12,7 @@ from weave.model.addresses import IPNetwork
 from weave.traffic.services.backends.drains import BackendDrainTable
 from weave.traffic.services.definitions.changes import describe_changes
 from weave.traffic.services.definitions.named_hosts import require_capable_hosts
+from weave.traffic.services.definitions.ownership import Declarer
 from weave.traffic.services.definitions.port_conflicts import PortConflict
 from weave.traffic.services.definitions.registry import ServiceRegistry
 from weave.traffic.services.dns_names import ServiceNameRegistrar
@@ -51,7 +52,7 @@ class ServiceCommands:
         self._container_ranges = container_ranges
 
     async def add(
-        self, spec: ServiceSpec, requests: Sequence[AddressRequest] = (), *, from_label: bool = False
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest] = (), *, declarer: Declarer | None = None
     ) -> ServiceReport:
         """Add or update a service, and wait until it is stored.
 
@@ -62,9 +63,9 @@ class ServiceCommands:
         present = self._state.definitions.get(spec.name)
         require_capable_hosts(spec, None if present is None else present.spec, self._mesh.core.peers(), self._hosts)
         self._tables.publisher.check_ports_available(spec)
-        replaced = await self._registry.add(spec, requests, from_label=from_label)
+        replaced = await self._registry.add(spec, requests, declarer)
         await self._tables.wait_until_applied(spec.name)
-        await self._resolve_port_conflict(spec)
+        await self._resolve_port_conflict(spec, declarer)
         await self._tables.publisher.wait_until_confirmed(spec)
         if (report := next(iter(self._status.reports(spec.name)), None)) is None:
             raise Conflict(f"the service {spec.name} was removed by a concurrent command")
@@ -77,6 +78,12 @@ class ServiceCommands:
         await self._registry.remove(name)
         await self._drains.forget_service(name)
 
+    async def release(self, name: str, owners: Collection[str], *, is_in_use: bool) -> None:
+        """Remove owners from a service, as `ServiceRegistry.release` does."""
+        await self._registry.release(name, owners, is_in_use=is_in_use)
+        if self._state.definitions.get(name) is None:
+            await self._drains.forget_service(name)
+
     async def set_backend_drained(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
         """Drain one backend of a service, or undo its drain. Return the service."""
         await self._drains.set_drained(name, container, is_drained=is_drained)
@@ -85,7 +92,7 @@ class ServiceCommands:
             raise Conflict(f"the service {name} was removed by a concurrent command")
         return report
 
-    async def _resolve_port_conflict(self, spec: ServiceSpec) -> None:
+    async def _resolve_port_conflict(self, spec: ServiceSpec, declarer: Declarer | None) -> None:
         """Allocate another external IP if a concurrent command took the port; raise `Conflict` if that is impossible.
 
         The election of the VIP's owner involves all hosts, so their concurrent definitions have arrived by now.
@@ -100,9 +107,9 @@ class ServiceCommands:
                     "external IP"
                 )
             attempts += 1
-            is_fixed = service is not None and service.placement is Placement.FIXED
+            is_fixed = declarer is not None or (service is not None and service.placement is Placement.FIXED)
             subnets = [address.network for address in service.addresses] if service is not None and is_fixed else []
-            await self._registry.add(spec, [*map(DynamicIpRequest, subnets)])
+            await self._registry.add(spec, [*map(DynamicIpRequest, subnets)], declarer)
             await self._tables.wait_until_applied(spec.name)
 
     def _port_conflicts_of(self, name: str) -> list[PortConflict]:

@@ -5,27 +5,37 @@ space may move to another host, so every host reserves all service IPs in its al
 """
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
 import trio
 
+from store import Store
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.traffic.services import ServiceSpec, check_service_name, service_label_selector
 from weave.api.traffic.via import target_ip_version
 from weave.controllers.containers.gossip.remote_endpoints import ServiceIps
 from weave.controllers.containers.ips.addresses import AddressManager, matches_address_request
+from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import SERVICE_OWNER_PREFIX
-from weave.errors import LocalError
+from weave.errors import LocalError, WeaveError
 from weave.logs import fields
-from weave.model.addresses import IPInterface, IPNetwork
+from weave.model.addresses import IPAddress, IPInterface, IPNetwork, ip_interface
 from weave.model.names import PeerName
 from weave.traffic.services.definitions.changes import describe_changes
 from weave.traffic.services.definitions.networks import Member, missing_subnets
+from weave.traffic.services.definitions.ownership import (
+    Declarer,
+    add_owner,
+    check_declaration,
+    is_from_label,
+    is_sole_owner,
+)
 from weave.traffic.services.definitions.placement import ServiceMemberFinder
+from weave.traffic.services.definitions.previous_ips import PREVIOUS_IPS
 from weave.traffic.services.external_ips import ExternalIpController
 from weave.traffic.services.gossip import MAX_ADDRESSES, Placement, Service
 from weave.traffic.services.state import ServiceState
@@ -36,6 +46,8 @@ MAX_SERVICES = 1000
 """The maximum number of services. Each service costs a few kilobytes of kernel memory in every container."""
 VERSIONS_PER_COMMAND = 2 * MAX_ADDRESSES
 """A command advances the version to the next such block. An automatic change adds 1, and so loses against a command."""
+CLAIM_TIMEOUT_S = 3.0
+"""The wait for a service's previous IP, which may be in the range of an unreachable host."""
 
 Reserve = Callable[[Iterable[ServiceIps]], None]
 """Reserves the IPs of these services in the allocator."""
@@ -53,7 +65,9 @@ class ServiceRegistry:
         reserve: Reserve,
         external_ips: ExternalIpController,
         members: ServiceMemberFinder,
+        store: Store,
     ) -> None:
+        self._store = store
         self._member_finder = members
         self._state = state
         self.replicated_definitions = replica
@@ -65,53 +79,77 @@ class ServiceRegistry:
         state.on_definitions_changed.subscribe(self.reserve_addresses)
 
     async def add(
-        self, spec: ServiceSpec, requests: Sequence[AddressRequest], *, from_label: bool = False
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest], declarer: Declarer | None = None
     ) -> Service | None:
         """Add or replace a service; return the previous definition, if any. A replaced service keeps its service IPs.
 
-        A container label (`from_label`) may extend an existing service to further subnets. Without `requests`, the
+        The label of a container (`declarer`) may extend an existing service to further subnets. Without `requests`, the
         service gets an IP in each network of its backends.
         """
         async with self._lock:
             present = self._state.definitions.get(spec.name)
             if present is None and len(self._state.definitions.live_values()) >= MAX_SERVICES:
                 raise LocalError(f"limit of {MAX_SERVICES} services reached; remove one with `weave service rm`")
-            if from_label and present is not None and present.spec.needs_operator:
-                raise Conflict(
-                    f"the service {spec.name} has --to or --publish, so only `weave service add` can change it; "
-                    "remove the label, or choose another service name"
-                )
-            placement, subnets = self._plan_networks(spec, present, requests, from_label=from_label)
-            external_ips = await self._external_ip_controller.allocate(spec)
-            if spec.targets and (requests or present is None):
-                requests = self._in_ip_family_of_targets(spec, requests or [DEFAULT_REQUEST])
-            if present is None:
-                await self._create_service(
-                    Service(spec, (), external_ips, placement),
-                    requests or self._requests_for_new_service(subnets),
-                    is_command=not from_label,
-                )
-                return None
-            if from_label:
-                addresses = await self._add_service_ips(present, _requests_for_new_subnets(present, spec, requests))
-            elif spec.targets and requests:
-                addresses = await self._replace_service_ips(present, requests)
+            if declarer is None:
+                await self._add_by_command(spec, requests, present)
+            elif present is None:
+                await self._create_by_label(spec, requests, declarer)
             else:
-                further = [*map(DynamicIpRequest, missing_subnets(present, subnets))]
-                addresses = await self._add_service_ips(present, further)
-            service = Service(spec, addresses, external_ips, placement)
-            _require_matching_service_ips(service, requests)
-            if service != present or self._state.conflicting_definitions(spec.name):
-                await self._store_service(service, is_command=not from_label)
-            for change in describe_changes(present, service):  # a container's label updates a service without a command
-                log.info("service changed", extra=fields(service=spec.name, change=change))
+                await self._change_by_label(spec, requests, present, declarer)
             return present
 
+    async def _add_by_command(
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest], present: Service | None
+    ) -> None:
+        placement, subnets = self._plan_networks(spec, present, requests)
+        external_ips = await self._external_ip_controller.allocate(spec)
+        if spec.targets and (requests or present is None):
+            requests = self._in_ip_family_of_targets(spec, requests or [DEFAULT_REQUEST])
+        if present is None:
+            service = Service(spec, (), external_ips, placement)
+            await self._create_service(service, requests or self._requests_for_new_service(subnets), is_command=True)
+            return
+        if spec.targets and requests:
+            addresses = await self._replace_service_ips(present, requests)
+        else:
+            further = [*map(DynamicIpRequest, missing_subnets(present, subnets))]
+            addresses = await self._add_service_ips(present, further)
+        service = Service(spec, addresses, external_ips, placement)
+        _require_matching_service_ips(service, requests)
+        await self._change_service(present, service, is_command=True)
+
+    async def _create_by_label(self, spec: ServiceSpec, requests: Sequence[AddressRequest], declarer: Declarer) -> None:
+        previous_ips = await PREVIOUS_IPS.get(self._store, spec.name) or ()
+        external_ips = await self._external_ip_controller.allocate(spec, preferred=previous_ips)
+        service = Service(spec, (), external_ips, owners=(declarer.workload,), author=declarer.container)
+        await self._create_service(service, requests, previous_ips, is_command=False)
+
+    async def _change_by_label(
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest], present: Service, declarer: Declarer
+    ) -> None:
+        check_declaration(present, spec, declarer)
+        existing = [DynamicIpRequest(address.network) for address in present.addresses]
+        further = [request for request in requests if request not in existing]
+        if len(further) == len(requests) and not is_sole_owner(present, declarer.workload):
+            _require_shareable(present, spec)
+        external_ips = await self._external_ip_controller.allocate(spec)
+        addresses = await self._add_service_ips(present, further)
+        service = replace(present, spec=spec, addresses=addresses, external_ips=external_ips)
+        if is_from_label(present):
+            author = present.author if spec == present.spec and present.author else declarer.container
+            service = replace(service, owners=add_owner(present.owners, declarer.workload), author=author)
+        await self._change_service(present, service, is_command=False)
+
+    async def _change_service(self, present: Service, service: Service, *, is_command: bool) -> None:
+        name = service.spec.name
+        if service != present or self._state.conflicting_definitions(name):
+            await self._store_service(service, is_command=is_command)
+        for change in describe_changes(present, service):  # a container's label updates a service without a command
+            log.info("service changed", extra=fields(service=name, change=change))
+
     def _plan_networks(
-        self, spec: ServiceSpec, present: Service | None, requests: Sequence[AddressRequest], *, from_label: bool
+        self, spec: ServiceSpec, present: Service | None, requests: Sequence[AddressRequest]
     ) -> tuple[Placement, frozenset[IPNetwork]]:
-        if from_label:
-            return Placement.UNSPECIFIED, frozenset()
         if requests:
             return Placement.FIXED, frozenset()
         return self._member_finder.build_planner().plan_for_command(
@@ -182,6 +220,23 @@ class ServiceRegistry:
             log.info("service removed", extra=fields(service=name))
             await self._release_unused_ips()
 
+    async def release(self, name: str, owners: Collection[str], *, is_in_use: bool) -> None:
+        """Remove owners from a service. Without an owner the service ends, unless a label `is_in_use` for it.
+
+        Such a label was rejected, or is on a host whose router records no owners.
+        """
+        async with self._lock:
+            present = self._state.definitions.get(name)
+            if present is None or set(owners).isdisjoint(present.owners):
+                return
+            remaining = tuple(owner for owner in present.owners if owner not in owners)
+            if remaining or is_in_use:
+                await self._store_service(replace(present, owners=remaining), is_command=False)
+                return
+            await self._put(name, None, is_command=False)
+            log.info("service removed, because no label declares it", extra=fields(service=name))
+            await self._release_unused_ips()
+
     @property
     def has_allocated_ips(self) -> bool:
         """Return whether this host's allocator holds any service IP."""
@@ -229,7 +284,14 @@ class ServiceRegistry:
             ),
         )
 
-    async def _create_service(self, service: Service, requests: Sequence[AddressRequest], *, is_command: bool) -> None:
+    async def _create_service(
+        self,
+        service: Service,
+        requests: Sequence[AddressRequest],
+        previous_ips: Sequence[IPAddress] = (),
+        *,
+        is_command: bool,
+    ) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
         owner_id = SERVICE_OWNER_PREFIX + service.spec.name
         expanded = self._address_manager.expand_dual_stack_requests(requests)
@@ -238,13 +300,23 @@ class ServiceRegistry:
             if isinstance(request, StaticIpRequest) and request.cidr.ip in self._state.service_ips():
                 raise Conflict(f"{request.cidr.ip} is the address of another service; choose another --address")
         try:
-            addresses = [await self._address_manager.allocate(owner_id, request) for request in expanded]
+            addresses = [await self._allocate(owner_id, request, previous_ips) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
             await self._store_service(replace(service, addresses=tuple(addresses)), is_command=is_command)
         except BaseException:
             with trio.CancelScope(shield=True), suppress(NotFound):
                 await self._address_manager.release(owner_id, None)
             raise
+
+    async def _allocate(self, owner_id: str, request: AddressRequest, previous_ips: Sequence[IPAddress]) -> IPInterface:
+        """Allocate the service's previous IP in the requested subnet, or else any IP."""
+        subnet = request.subnet if isinstance(request, DynamicIpRequest) else None
+        for ip in previous_ips:
+            if subnet is not None and ip in subnet and ip not in self._state.service_ips():
+                previous = StaticIpRequest(ip_interface(f"{ip}/{subnet.prefixlen}"))
+                with trio.move_on_after(CLAIM_TIMEOUT_S), suppress(WeaveError):  # the IP has another user now
+                    return await self._address_manager.allocate(owner_id, previous)
+        return await self._address_manager.allocate(owner_id, request)
 
     async def _release_unused_ips(self) -> None:
         for owner_id, addresses in sorted(self._address_manager.allocations_by_owner().items()):
@@ -254,23 +326,20 @@ class ServiceRegistry:
                         await self._address_manager.release(owner_id, address.ip)
 
 
-def _requests_for_new_subnets(
-    service: Service, spec: ServiceSpec, requests: Sequence[AddressRequest]
-) -> list[AddressRequest]:
-    """Return the IPAM requests for the subnets in which an existing service has no service IP yet.
+def is_removed_by_command(definitions: LwwMap[str, Service], name: str) -> bool:
+    """Return whether a service has the tombstone of `weave service rm`, which has the first version of a block."""
+    winner = definitions.winning_write(name)
+    return winner is not None and winner[1].value is None and winner[1].version % VERSIONS_PER_COMMAND == 1
 
-    Raise `Conflict` if all requested subnets are new, and the existing service has different settings or an external
-    IP.
-    """
-    existing = [DynamicIpRequest(address.network) for address in service.addresses]
-    further = [request for request in requests if request not in existing]
-    if len(further) == len(requests) and (spec != service.spec or service.external_ips):
+
+def _require_shareable(service: Service, spec: ServiceSpec) -> None:
+    """Raise `Conflict` if a container of an unrelated network would change a service, or get its external clients."""
+    if spec != service.spec or service.external_ips:
         reason = "has an external IP" if spec == service.spec else "has different settings"
         raise Conflict(
             f"the service {spec.name} exists in another network and {reason}; choose another service name, "
-            f"or run `weave service rm {spec.name}` and restart the container"
+            f"or run `weave service rm {spec.name}`"
         )
-    return further
 
 
 def _check_address_limit(name: str, count: int) -> None:
