@@ -1,6 +1,7 @@
 """Print the options that Traefik accepts as labels, for weave/traffic/sites/traefik/schema.json.
 
     scripts/traefik_schema.py build/traefik/bin/traefik > weave/traffic/sites/traefik/schema.json
+    scripts/traefik_schema.py build/traefik2/bin/traefik > weave/traffic/sites/traefik/schema-2.11.json
 
 Traefik decodes its dynamic configuration by reflection, so its executable describes every option. This script reads
 those type descriptors from a 64-bit, little-endian ELF file. Their layout is that of Go's package `internal/abi`.
@@ -55,7 +56,17 @@ class GoExecutable:
             if kind == SHT_RELA
             for address, _, addend in RELOCATION.iter_unpack(data[offset : offset + size])
         }
-        self._types_start = self._find_symbol(b"runtime.types")
+        has_symbols = any(section[1] == SHT_SYMTAB for section in self._sections)
+        self._types_start = self._find_symbol(b"runtime.types") if has_symbols else self._find_section(b".data.rel.ro")
+
+    def _find_section(self, name: bytes) -> int:
+        [index] = struct.unpack_from("<H", self._data, 0x3E)
+        names = self._sections[index][4]
+        return next(
+            int(address)
+            for name_at, _, _, address, *_ in self._sections
+            if self._data[names + name_at : names + name_at + len(name) + 1] == name + b"\0"
+        )
 
     def _find_symbol(self, name: bytes) -> int:
         _, _, _, _, offset, size, link, *_ = next(section for section in self._sections if section[1] == SHT_SYMTAB)

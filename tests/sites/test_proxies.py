@@ -34,6 +34,7 @@ from weave.api.traffic.sites import LAN_DNS_PORT, PROVIDER_URL
 from weave.ipam.limits import FREED_HOLD_S
 from weave.lab import probes
 from weave.lab.names import SWITCH, namespace
+from weave.traffic.sites.proxies.revisions import REVISION_NAME
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "dnsmasq", "curl")]
 HOSTS = ("h1", "h2", "h3")
@@ -156,10 +157,13 @@ def continuous_requests(lab: DockerHosts, *servers: str) -> Iterator[list[str]]:
         running.result()
 
 
-def test_the_schema_is_that_of_traefik() -> None:
-    script = [sys.executable, PROJECT / "scripts/traefik_schema.py", proxies.TRAEFIK]
+@pytest.mark.parametrize(
+    ("program", "name"), [(proxies.TRAEFIK, "schema.json"), (proxies.TRAEFIK_2, "schema-2.11.json")], ids=["3", "2.11"]
+)
+def test_the_schema_is_that_of_traefik(program: Path, name: str) -> None:
+    script = [sys.executable, PROJECT / "scripts/traefik_schema.py", program]
     extracted = subprocess.run(script, capture_output=True, text=True, check=True).stdout
-    assert extracted == (PROJECT / "weave/traffic/sites/traefik/schema.json").read_text(encoding="utf-8")
+    assert extracted == (PROJECT / "weave/traffic/sites/traefik" / name).read_text(encoding="utf-8")
 
 
 def comparable(config: dict[str, Any], provider: str) -> dict[str, Any]:
@@ -168,7 +172,7 @@ def comparable(config: dict[str, Any], provider: str) -> dict[str, Any]:
         f"{kind} {name}": {key: value for key, value in options.items() if key != "serverStatus"}
         for kind, members in config.items()
         for name, options in members.items()
-        if name.endswith(f"@{provider}")
+        if name.endswith(f"@{provider}") and not name.startswith(REVISION_NAME)
     }
     for options in objects.values():
         options.get("loadBalancer", {}).get("servers", []).sort(key=str)

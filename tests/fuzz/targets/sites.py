@@ -45,7 +45,7 @@ def target(data: bytes) -> None:
     members = [Member.parse(PEER, entry) for entry in (container, replace(container, container_id="beef", project="b"))]
     settings = SiteSettings(proxies={"shop/web": ProxyType.TRAEFIK})
     table = build_table(members, settings, ServingHosts(frozenset({PEER})), NetworkMap())
-    json.loads(render_traefik(table, members[0].memberships))
+    json.loads(render_traefik(table, members[0].memberships).body)
     render_caddyfile(table, members[0].memberships, ProxyType.CADDY)
     list_sites(table, settings, {})
 

@@ -157,11 +157,11 @@ SITE_PROXY_SILENT = Risk(
     "the proxy {container} has never requested its configuration",
     remedy="start Traefik with --providers.http.endpoint={url}",
 )
-SITE_PROXY_OUTDATED = Risk(
+SITE_PROXY_OUTDATED = Failure(
     "site-proxy-outdated",
     "sites",
-    "the proxy {container} on {nickname} serves an old configuration: it does not load the current Caddyfile",
-    remedy="correct the error in Caddy's log, and restart the container; Caddy needs --watch, which ends at an error",
+    "the proxy {container} on {nickname} serves an old configuration: it does not load the current one",
+    remedy="correct the error in the proxy's log, and restart it; Caddy needs --watch, which ends at an error",
 )
 SITE_UPSTREAM_UNRESPONSIVE = Risk(
     "site-upstream-unresponsive",

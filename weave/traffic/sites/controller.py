@@ -45,7 +45,7 @@ from weave.traffic.sites.proxies.documents import add_revision_site, revision_of
 from weave.traffic.sites.proxies.provider import ProviderServer
 from weave.traffic.sites.publisher import ContainerPublisher
 from weave.traffic.sites.replica import SiteReplica
-from weave.traffic.sites.state import SiteSettings
+from weave.traffic.sites.state import Member, SiteSettings
 from weave.traffic.sites.status.probe_targets import describe_proxy
 from weave.traffic.sites.status.stopped import find_unserved_names, stopped_site_warnings, unserved_name_notes
 from weave.traffic.sites.view import Members, SiteView, parse_members
@@ -110,6 +110,7 @@ class SiteController:
             else None
         )
         self.publisher = build_publisher(self.settings)
+        self._provider.on_states_changed.subscribe(self.publisher.set_traefik_states)
         self._caddy_monitor = CaddyMonitor()
         self._caddy_monitor.on_changed.subscribe(self.publisher.set_outdated_proxies)
         self._reconcilers = [
@@ -453,9 +454,11 @@ class SiteController:
     def _list_check_findings(self) -> list[Finding]:
         """Return the findings that a check on any host must show. The warnings reach only a check on this host."""
         silent = [finding for finding in self._list_proxy_findings() if finding.has_code(codes.SITE_PROXY_SILENT)]
+        outdated = [proxy for proxy in self.view().local_proxies(*ProxyType).values() if proxy.container.is_outdated]
         return [
             *self._list_local_findings(),
             *(replace(finding, host=THIS_HOST) for finding in silent),
+            *(replace(self._describe_outdated(proxy), host=THIS_HOST) for proxy in outdated),
             *unserved_name_notes(self._find_unserved_names()),
         ]
 
@@ -492,10 +495,15 @@ class SiteController:
                 if key in traefiks
             ),
             *(
-                codes.SITE_PROXY_OUTDATED.finding(
-                    container=proxy.container.name, nickname=self._networks.find_nickname(proxy.peer)
-                )
+                self._describe_outdated(proxy)
                 for proxy in view.table.proxies
                 if proxy.container.is_outdated and proxy.peer in view.table.hosts.serving
             ),
         ]
+
+    def _describe_outdated(self, proxy: Member) -> Finding:
+        """Return the finding for an outdated proxy. A Caddyfile has no logins, so an old one is only a warning."""
+        proxy_type = self.settings().proxies[self.view().table.proxies[proxy]]
+        return codes.SITE_PROXY_OUTDATED.finding(
+            container=proxy.container.name, nickname=self._networks.find_nickname(proxy.peer)
+        ).qualified_if(proxy_type is not ProxyType.TRAEFIK, Qualifier.DEGRADED)

@@ -20,7 +20,7 @@ from weave.traffic.sites.former_backends import FormerBackendController
 from weave.traffic.sites.publisher import ContainerPublisher
 from weave.traffic.sites.replica import SiteReplica
 from weave.traffic.sites.status.unused_labels import LabelFinding, unused_label_findings
-from weave.traffic.sites.traefik.labels import load_schema
+from weave.traffic.sites.traefik.labels import OLDEST_SCHEMA, load_schema
 from weave.traffic.vip.feature import VipFeature
 
 RUNTIME_TIMEOUT_S = 2.0
@@ -29,7 +29,8 @@ RUNTIME_TIMEOUT_S = 2.0
 
 def build(core: RouterCore, services: ServiceController, vips: VipFeature) -> Component:
     """Build the replica, and the loader of the site controller."""
-    load_schema()  # an upgrade may replace the file while this router runs
+    load_schema()  # an upgrade may replace the files while this router runs
+    load_schema(OLDEST_SCHEMA)
     replica = SiteReplica(core.mesh, core.local_peer, core.state_store)
     former_backends = FormerBackendController(replica, core.presence, core.networks.previous_addresses)
     build_controller = partial(_build_controller, core, replica, services, vips)

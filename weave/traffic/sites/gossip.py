@@ -78,6 +78,8 @@ class SiteContainer:
     """Its `state` is unhealthy too. It gets requests only if no other container is up."""
     has_ignored_labels: bool = False
     """The container has `weave.site`, and Traefik labels without `traefik.enable`, which are not gossiped."""
+    rejected_option_sets: tuple[str, ...] = ()
+    """The container is a Traefik that does not load the labels of containers with one of these `option_set`s."""
 
     @property
     def workload(self) -> str:
@@ -103,6 +105,7 @@ _CONTAINER = Record(
     is_restarting=Key("r", BOOL, omits_default=True),
     is_paused=Key("z", BOOL, omits_default=True),
     has_ignored_labels=Key("i", BOOL, omits_default=True),
+    rejected_option_sets=Key("u", list_of(TEXT, MAX_LABELS), omits_default=True),
 )
 _SETTING = versioned("a", list_of(TEXT, MAX_ARGUMENTS))
 _SUBNETS = versioned("a", list_of(TEXT.convert(lambda subnet: str(parse_network(subnet)), str), MAX_ARGUMENTS))

@@ -3,7 +3,7 @@
 A runtime that does not answer changes nothing: its attached containers keep their last known labels and health.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -58,6 +58,7 @@ class ContainerPublisher:
         self._wait_until_synced = wait_until_synced
         self._running: dict[str, ContainerDetails] = {}
         self._outdated_proxies = frozenset[str]()
+        self._traefik_states: Mapping[str, tuple[bool, tuple[str, ...]]] = {}
         self._runtime_deadline = 0.0
         self._inventory = Reconciler(
             "site-labels", self._read_runtimes, impact="the labels of sites are outdated", debounce_s=DEBOUNCE_S
@@ -74,8 +75,13 @@ class ContainerPublisher:
         self.reconciler.trigger()
 
     def set_outdated_proxies(self, containers: frozenset[str]) -> None:
-        """Publish which proxies do not load their configuration."""
+        """Publish which Caddies do not load their configuration."""
         self._outdated_proxies = containers
+        self.reconciler.trigger()
+
+    def set_traefik_states(self, states: Mapping[str, tuple[bool, tuple[str, ...]]]) -> None:
+        """Publish for each Traefik whether it is outdated, and the option sets that it does not load."""
+        self._traefik_states = states
         self.reconciler.trigger()
 
     async def list_stopped_containers(self) -> list[RuntimeContainer]:
@@ -115,6 +121,9 @@ class ContainerPublisher:
         unready = self._runtime_inventory.unready_containers
         entries = select_site_containers(running, endpoints, secondary_ips, settings, self._list_drained(), unready)
         entries |= {key: replace(entries[key], is_outdated=True) for key in entries.keys() & self._outdated_proxies}
+        for key, (is_outdated, rejected) in self._traefik_states.items():
+            if key in entries:
+                entries[key] = replace(entries[key], is_outdated=is_outdated, rejected_option_sets=rejected)
         published = self._replica.containers.published_by(self._local_peer)
         entries |= retain_held_containers(published, self._runtime_inventory.held_containers, settings)
         for container in sorted(entries.keys() | published.keys()):

@@ -1,7 +1,8 @@
 """The inputs of the site table: the operator's settings, and the containers of all hosts. No I/O."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from hashlib import blake2s
 
 from weave.api.traffic.sites import NETWORK_LABEL, BackendState, ProxyType
 from weave.model.addresses import IPAddress, IPNetwork, parse_address, parse_network
@@ -9,8 +10,11 @@ from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 from weave.traffic.sites.gossip import MAX_LABEL_BYTES, MAX_LABELS, Arguments, SettingKey, SettingKind, SiteContainer
 from weave.traffic.sites.routing.reservations import Reservation
-from weave.traffic.sites.traefik.labels import LabelError
+from weave.traffic.sites.traefik.labels import LabelError, list_newer_options, parse_labels
 from weave.traffic.sites.traefik.objects import ProxyObject, derive_objects
+
+MAX_NAMED_OPTIONS = 4
+"""The options that one finding names."""
 
 Memberships = frozenset[tuple[IPNetwork, str]]
 """The subnet and the network name of each address of a container. The name is empty unless a runtime has set it."""
@@ -68,6 +72,8 @@ class Member:
     objects: tuple[ProxyObject, ...] = field(default=(), repr=False)
     error: str = ""
     """Why no label of the container has an effect. Without one bad middleware, the others could expose a site."""
+    newer_options: tuple[str, ...] = ()
+    """The options in the labels that not every Traefik knows."""
 
     @classmethod
     def parse(cls, peer: PeerName, container: SiteContainer) -> Member:
@@ -75,9 +81,24 @@ class Member:
         if container.has_too_many_labels:
             return cls(peer, container, error=f"it has over {MAX_LABELS} site labels, or over {MAX_LABEL_BYTES} bytes")
         try:
-            return cls(peer, container, tuple(derive_objects(container)))
+            objects = tuple(derive_objects(container))
+            return cls(peer, container, objects, newer_options=list_newer_options(parse_labels(container.labels)))
         except LabelError as exc:
             return cls(peer, container, error=str(exc))
+
+    @property
+    def option_set(self) -> str:
+        """Return a digest of `newer_options`, which replicas and successors share; empty without such options."""
+        return blake2s(" ".join(self.newer_options).encode(), digest_size=6).hexdigest() if self.newer_options else ""
+
+    def checked_against(self, proxies: Iterable[Member]) -> Member:
+        """Return the container, with an error if its labels keep one of these proxies from loading any site."""
+        for proxy in proxies:
+            if self.option_set in proxy.container.rejected_option_sets:
+                options = " or ".join(self.newer_options[:MAX_NAMED_OPTIONS])
+                error = f"the proxy {proxy.container.name} is too old for the option {options}"
+                return Member(self.peer, self.container, error=error)
+        return self
 
     @property
     def memberships(self) -> Memberships:

@@ -11,7 +11,7 @@ from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 from weave.traffic.sites.gossip import SiteContainer
 from weave.traffic.sites.proxies.documents import render_caddyfile, render_traefik
-from weave.traffic.sites.proxies.provider import Document
+from weave.traffic.sites.proxies.revisions import Document
 from weave.traffic.sites.routing.table import build_table
 from weave.traffic.sites.state import Member, Memberships, ServingHosts, SiteSettings
 from weave.traffic.sites.status.report import SiteList, list_sites
@@ -70,8 +70,9 @@ class SiteView:
             proxy = self.local_proxies(ProxyType.TRAEFIK).get(container_id)
             if proxy is None:
                 return None
-            body = render_traefik(self.table, proxy.memberships, self.table.proxies[proxy], self._list_gateways())
-            self._documents[container_id] = Document(body)
+            self._documents[container_id] = render_traefik(
+                self.table, proxy.memberships, self.table.proxies[proxy], self._list_gateways()
+            )
         return self._documents[container_id]
 
     def forget_documents(self) -> None:

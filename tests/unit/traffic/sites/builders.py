@@ -11,6 +11,7 @@ from weave.model.names import PeerName
 from weave.model.networks import NetworkMap
 from weave.traffic.sites.gossip import SiteContainer
 from weave.traffic.sites.proxies.documents import render_traefik
+from weave.traffic.sites.proxies.revisions import REVISION_NAME, Document
 from weave.traffic.sites.routing.table import SiteTable, build_table
 from weave.traffic.sites.state import Member, ServingHosts, SiteSettings
 
@@ -43,8 +44,17 @@ def table_of(*members: Member, **settings: Any) -> SiteTable:
     )
 
 
+def parse_document(document: Document) -> Any:
+    """Return the configuration in a document, without the objects that confirm its revision."""
+    config = json.loads(document.body)
+    for objects in config.get("http", {}).values():
+        for name in [name for name in objects if name.startswith(REVISION_NAME)]:
+            del objects[name]
+    return config
+
+
 def config_of(table: SiteTable) -> Any:
-    return json.loads(render_traefik(table, MEMBERSHIPS))
+    return parse_document(render_traefik(table, MEMBERSHIPS))
 
 
 def urls_of(table: SiteTable, service: str) -> list[str]:

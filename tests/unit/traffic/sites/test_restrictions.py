@@ -1,11 +1,10 @@
 """A site's login and allow list hold, or the site is closed."""
 
-import json
 from ipaddress import ip_address, ip_network
 
 import pytest
 
-from tests.unit.traffic.sites.builders import ME, MEMBERSHIPS, SETTINGS, member, table_of
+from tests.unit.traffic.sites.builders import ME, MEMBERSHIPS, SETTINGS, member, parse_document, table_of
 from weave.model.containers.runtime_containers import ContainerDetails
 from weave.traffic.sites.local_containers import select_site_containers
 from weave.traffic.sites.proxies.documents import render_traefik
@@ -47,7 +46,7 @@ def test_only_a_clear_typo_in_a_login_closes_the_site(labels: dict[str, str], is
 )
 def test_an_allow_list_admits_the_gateway_only_on_purpose(kind: str, ranges: str, admits_gateway: bool) -> None:
     table = table_of(member(1, "shop", {f"{kind}.sourcerange": ranges}))
-    options = json.loads(render_traefik(table, MEMBERSHIPS, gateways=[ip_address(GATEWAY)]))
+    options = parse_document(render_traefik(table, MEMBERSHIPS, gateways=[ip_address(GATEWAY)]))
     for key in kind.split("."):
         options = options[key]
     clients = map(ip_address, (GATEWAY, "172.16.0.0", "172.18.0.0", "172.18.0.2", "172.31.255.255"))

@@ -5,12 +5,12 @@ A Caddyfile gets only validated host names, IPs and ports, so no label can add a
 Caddy counts a cancelled upload as a failure, so any visitor could take the containers of a site out of service.
 """
 
-import json
 from collections.abc import Collection
 from hashlib import blake2s
 
 from weave.api.traffic.sites import PROVIDER_PORT, ProxyType
 from weave.model.addresses import IPAddress, join_host_port
+from weave.traffic.sites.proxies.revisions import Document, build_document
 from weave.traffic.sites.proxies.scope import ProxyScope
 from weave.traffic.sites.routing.definitions import Definition
 from weave.traffic.sites.routing.table import SiteTable
@@ -44,10 +44,11 @@ http://127.0.0.1:{port} {{
 
 def render_traefik(
     table: SiteTable, memberships: Memberships, workload: str = "", gateways: Collection[IPAddress] = ()
-) -> bytes:
-    """Return the JSON for a Traefik that is in these networks. `gateways` are the IPs of its host's Docker bridges."""
+) -> Document:
+    """Return the document for a Traefik in these networks. `gateways` are the IPs of its host's Docker bridges."""
     config: Options = {}
-    for name, definition in ProxyScope(table, memberships, workload).select_definitions().items():
+    definitions = ProxyScope(table, memberships, workload).select_definitions()
+    for name, definition in definitions.items():
         options = definition.proxy_object.options
         if name.kind == SERVICES:
             options = _render_service(table, definition, memberships)
@@ -55,8 +56,7 @@ def render_traefik(
             options = exclude_gateways(options, gateways)
         if options and definition.applies_to(ProxyType.TRAEFIK):
             config.setdefault(name.protocol, {}).setdefault(name.kind, {})[name.name] = options
-    # Traefik parses the JSON as YAML, which has no escapes for surrogate pairs.
-    return json.dumps(config, ensure_ascii=False, sort_keys=True).encode()
+    return build_document(config, definitions.values())
 
 
 def _render_service(table: SiteTable, service: Definition, memberships: Memberships) -> Options:

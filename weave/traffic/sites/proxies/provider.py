@@ -8,11 +8,9 @@ Traefik backs off after a failed poll, so its first update can take about as lon
 """
 
 import socket
-import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property
 from http import HTTPStatus
 from pathlib import Path
 
@@ -21,30 +19,18 @@ import trio
 
 from weave.api.traffic.sites import PROVIDER_PORT, PROVIDER_URL
 from weave.errors import EnvironmentFailure, LocalError
+from weave.hooks import Hook
 from weave.net.host.namespace import namespace, namespace_identity, run_in_netns_async
 from weave.system.linux.sockets import listen_tcp
+from weave.traffic.sites.proxies.revisions import REVISION_PATH, Document, LoadTracker
 
 MAX_CONNECTIONS = 4
-"""Traefik uses one connection."""
+"""Traefik uses one connection for its polls, and one for the health check that confirms a revision."""
 IDLE_TIMEOUT_S = 120.0
 """Traefik closes an idle connection after 90 s."""
 ACCEPT_RETRY_S = 1.0
 MAX_REQUEST_BYTES = 8192
-GZIP_WINDOW = 31
-"""The argument with which zlib writes the gzip format."""
 _RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Encoding: %s\r\nContent-Length: %d\r\n\r\n%s"
-
-
-@dataclass(frozen=True)
-class Document:
-    """A configuration for Traefik."""
-
-    body: bytes = field(repr=False)
-
-    @cached_property
-    def compressed(self) -> bytes:
-        """Return the body in the gzip format, which Traefik accepts. A poll then takes one write."""
-        return zlib.compress(self.body, 1, GZIP_WINDOW)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +38,7 @@ class _Request:
     status: HTTPStatus
     accepts_gzip: bool = False
     keeps_connection: bool = False
+    loaded_revision: str = ""
 
 
 @dataclass(slots=True)
@@ -60,6 +47,7 @@ class _Listener:
     started_at: float
     cancel_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     closed: trio.Event = field(default_factory=trio.Event)
+    loads: LoadTracker = field(default_factory=LoadTracker)
 
 
 class ProviderServer:
@@ -69,7 +57,9 @@ class ProviderServer:
         """`get_document` returns the configuration for a container; None if the container is no longer a proxy."""
         self._get_document = get_document
         self._listeners: dict[str, _Listener] = {}
-        self._polled_documents: dict[str, Document | None] = {}
+        self.on_states_changed = Hook[[Mapping[str, tuple[bool, tuple[str, ...]]]]]()
+        """Called with `is_stuck` and `omitted_sets` of each Traefik."""
+        self._states: Mapping[str, tuple[bool, tuple[str, ...]]] = {}
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -80,12 +70,16 @@ class ProviderServer:
 
     def list_silent_proxies(self, since: float) -> list[str]:
         """Return the containers that have had their socket since this time, and have never polled."""
-        old = {container for container, listener in self._listeners.items() if listener.started_at < since}
-        return sorted(old - self._polled_documents.keys())
+        return [
+            container
+            for container, listener in sorted(self._listeners.items())
+            if listener.started_at < since and listener.loads.polled is None
+        ]
 
     def is_outdated(self, container: str) -> bool:
-        """Return whether a container is a Traefik that has not polled its current configuration."""
-        return self._polled_documents.get(container) != self._get_document(container)
+        """Return whether a container is a Traefik that has not loaded its current configuration."""
+        document, listener = self._get_document(container), self._listeners.get(container)
+        return document is not None and not (listener and listener.loads.has_loaded(document))
 
     async def set_proxies(self, netns_by_container: Mapping[str, Path]) -> None:
         """Listen in exactly these containers; raise `EnvironmentFailure` if that fails for one of them."""
@@ -114,15 +108,27 @@ class ProviderServer:
         self._nursery.start_soon(self._accept_connections, container, self._listeners[container], listening)
 
     async def _close(self, container: str) -> None:
-        self._polled_documents.pop(container, None)
         if (listener := self._listeners.pop(container, None)) is not None:
             listener.cancel_scope.cancel()
+            self._publish_states()
             await listener.closed.wait()
+
+    def _publish_states(self) -> None:
+        states = {key: (row.loads.is_stuck, row.loads.omitted_sets) for key, row in self._listeners.items()}
+        if states != self._states:
+            self._states = states
+            self.on_states_changed(states)
 
     async def _accept_connections(self, container: str, listener: _Listener, listening: socket.socket) -> None:
         def get_document() -> Document | None:
-            document = self._polled_documents[container] = self._get_document(container)
+            if (document := self._get_document(container)) is not None:
+                listener.loads.record_poll(document, trio.current_time())
+                self._publish_states()
             return document
+
+        def record_load(revision: str) -> None:
+            listener.loads.record_load(revision)
+            self._publish_states()
 
         with listener.cancel_scope, trio.socket.from_stdlib_socket(listening) as server:
             async with trio.open_nursery() as nursery:
@@ -133,7 +139,7 @@ class ProviderServer:
                         await trio.sleep(ACCEPT_RETRY_S)
                         continue
                     if len(nursery.child_tasks) < MAX_CONNECTIONS:
-                        nursery.start_soon(serve_polls, stream, get_document)
+                        nursery.start_soon(serve_polls, stream, get_document, record_load)
                     else:
                         stream.socket.close()
         listener.closed.set()
@@ -148,7 +154,9 @@ def _open_socket(container: str) -> socket.socket:
         ) from exc
 
 
-async def serve_polls(stream: trio.SocketStream, get_document: Callable[[], Document | None]) -> None:
+async def serve_polls(
+    stream: trio.SocketStream, get_document: Callable[[], Document | None], record_load: Callable[[str], None]
+) -> None:
     """Answer the requests of one connection, and close it. Traefik repeats one request, which is parsed only once."""
     previous, request = b"", _Request(HTTPStatus.BAD_REQUEST)
     with stream.socket, suppress(trio.BrokenResourceError, trio.TooSlowError):
@@ -159,6 +167,8 @@ async def serve_polls(stream: trio.SocketStream, get_document: Callable[[], Docu
                     return
                 if head != previous:
                     previous, request = head, _parse_request(head)
+                if request.loaded_revision:
+                    record_load(request.loaded_revision)
                 document = get_document() if request.status is HTTPStatus.OK else None
                 await stream.send_all(_encode_response(request, document))
             if document is None or not request.keeps_connection:
@@ -184,11 +194,15 @@ def _parse_request(head: bytes) -> _Request:
         request = http.next_event()
     except h11.RemoteProtocolError:
         return _Request(HTTPStatus.BAD_REQUEST)
-    if not isinstance(request, h11.Request) or (request.method, request.target) != (b"GET", b"/traefik"):
+    if not isinstance(request, h11.Request) or request.method != b"GET":
         return _Request(HTTPStatus.NOT_FOUND)
-    headers = dict(request.headers)
+    target, headers = request.target.decode("latin-1"), dict(request.headers)
+    if target != "/traefik" and not target.startswith(REVISION_PATH):
+        return _Request(HTTPStatus.NOT_FOUND)
     if any(name.startswith(b"x-forwarded-") for name in headers):
         return _Request(HTTPStatus.FORBIDDEN)
+    if target.startswith(REVISION_PATH):
+        return _Request(HTTPStatus.ACCEPTED, loaded_revision=target.removeprefix(REVISION_PATH))
     accepts_gzip = b"gzip" in headers.get(b"accept-encoding", b"")
     return _Request(HTTPStatus.OK, accepts_gzip, keeps_connection=headers.get(b"connection") != b"close")
 

@@ -120,6 +120,7 @@ def build_table(
 ) -> SiteTable:
     """Return the table for the containers of all hosts."""
     oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
+    oldest_first = _reject_unknown_options(oldest_first, settings, networks)
     builder = _TableBuilder(settings, SiteTable(hosts, networks, has_several_proxies=len(settings.proxies) > 1))
     for member in oldest_first:
         builder.claim_host_names(member)
@@ -135,6 +136,18 @@ def build_table(
     builder.close_disabled_routes(rejected_routers)
     builder.table.problems += _list_unused_labels(oldest_first, builder.table.proxies)
     return builder.table
+
+
+def _reject_unknown_options(members: list[Member], settings: SiteSettings, networks: NetworkMap) -> list[Member]:
+    """Invalidate the labels of each container that has an option which one of its proxies does not know."""
+    proxies = [member for member in members if member.container.rejected_option_sets]
+
+    def list_proxies(member: Member) -> list[Member]:
+        if len(settings.proxies) <= 1 or not member.container.addresses:
+            return proxies
+        return [proxy for proxy in proxies if member.address_for(proxy.memberships, networks)]
+
+    return [member.checked_against(list_proxies(member)) for member in members] if proxies else members
 
 
 def _list_unused_labels(members: Sequence[Member], proxies: Container[Member]) -> Iterator[Problem]:

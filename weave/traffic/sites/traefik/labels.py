@@ -13,7 +13,7 @@ Values stay text, which Traefik converts. An error names the label and never its
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache, partial
 from importlib.resources import files
@@ -26,6 +26,8 @@ from weave.model.go_booleans import FALSE, TRUE
 type Options = dict[str, Any]
 type Schema = str | list[Schema] | Mapping[str, Schema]
 
+OLDEST_SCHEMA = "schema-2.11.json"
+"""The options of the oldest supported Traefik."""
 MAX_KEY_CHARACTERS = 255
 MAX_SEGMENTS = 16
 """Traefik's own options have at most 8 segments. Those of plugins may have more."""
@@ -58,9 +60,9 @@ class _Node:
 
 
 @cache
-def load_schema() -> Mapping[str, Schema]:
+def load_schema(name: str = "schema.json") -> Mapping[str, Schema]:
     """Return the options that Traefik accepts as labels."""
-    schema: Options = json.loads(files(__package__).joinpath("schema.json").read_bytes())
+    schema: Options = json.loads(files(__package__).joinpath(name).read_bytes())
     del schema["http"]["models"]  # internal to Traefik
     return schema
 
@@ -72,6 +74,22 @@ def parse_labels(labels: Iterable[tuple[str, str]]) -> Options:
         if key.lower().startswith(TRAEFIK_CONFIG_PREFIXES):
             _insert(root, key, value)
     return _convert_children(root, load_schema())
+
+
+def list_newer_options(config: Options) -> tuple[str, ...]:
+    """Return the options in parsed labels that Traefik 2.11 lacks, sorted, and with `*` for each name."""
+    return tuple(sorted({*_list_missing_options(config, load_schema(OLDEST_SCHEMA), "traefik")}))
+
+
+def _list_missing_options(value: object, schema: Schema | None, path: str) -> Iterator[str]:
+    """Yield the innermost options, because each release may add some to a section."""
+    if isinstance(value, dict) and value and schema != "any":
+        for key, child in value.items():
+            known = schema if isinstance(schema, Mapping) else {}
+            name = "*" if "*" in known else key
+            yield from _list_missing_options(child, known.get(name), f"{path}.{name}")
+    elif schema is None or (isinstance(schema, Mapping) and "" not in schema):
+        yield path
 
 
 def _insert(root: _Node, key: str, value: str) -> None:

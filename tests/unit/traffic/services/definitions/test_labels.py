@@ -234,7 +234,9 @@ async def test_random_deployments_never_change_the_service_of_another_project(
             await runtime.host.services.labels.release_project(project)
             await runtime.settle()
         if before is not None and set(before.owners) - {f"{project}/web"}:
-            assert (runtime.service.spec, runtime.service.addresses) == (before.spec, before.addresses)
+            others = [runtime.running[name].labels.get(LABEL) for key, name in current.items() if key != project]
+            assert runtime.service.addresses == before.addresses
+            assert runtime.service.spec in (before.spec, *map(parse_service_label, filter(None, others)))
         declared = {name: row.labels[LABEL] for name, row in runtime.running.items() if LABEL in row.labels}
         assert (runtime.service is None) == (not declared)
         assert {*runtime.rejected} == {name for name, text in declared.items() if text != f"web {runtime.ports[0]}"}

@@ -1,12 +1,11 @@
 """An internal Traefik in the network `proxy`, and a public proxy in the network `public`."""
 
-import json
 from ipaddress import ip_interface
 from typing import Any
 
 import pytest
 
-from tests.unit.traffic.sites.builders import member, table_of
+from tests.unit.traffic.sites.builders import member, parse_document, table_of
 from weave.api.traffic.sites import ProxyType
 from weave.traffic.sites.proxies.documents import render_caddyfile, render_traefik
 from weave.traffic.sites.state import Member, SiteSettings
@@ -27,7 +26,7 @@ EXT = public(9, "ext", {})
 
 
 def public_config(*members: Member) -> Any:
-    return json.loads(render_traefik(table_of(EXT, *members, proxies=PROXIES), EXT.memberships, "ext/web"))
+    return parse_document(render_traefik(table_of(EXT, *members, proxies=PROXIES), EXT.memberships, "ext/web"))
 
 
 def test_a_public_proxy_gets_nothing_of_the_internal_sites() -> None:
@@ -39,7 +38,7 @@ def test_a_public_proxy_gets_nothing_of_the_internal_sites() -> None:
 @pytest.mark.parametrize("edge", [member(1, "edge", DASHBOARD), public(1, "edge", DASHBOARD)])
 def test_a_dashboard_belongs_to_its_own_proxy_in_any_network(edge: Member) -> None:
     table = table_of(edge, EXT, proxies=PROXIES)
-    assert b"api@internal" in render_traefik(table, edge.memberships, "edge/traefik")
+    assert b"api@internal" in render_traefik(table, edge.memberships, "edge/traefik").body
     assert "traefik.test" not in str(public_config(edge))
     assert not describe_proxy(table, SiteSettings(PROXIES), EXT, is_outdated=False).sites
     assert list_sites(table, SiteSettings(PROXIES), {}).proxies_by_host_name == {"traefik.test": {edge}}
@@ -68,7 +67,7 @@ def test_an_entry_point_gets_the_middleware_of_its_own_proxy(is_owner_running: b
     proxy = public(9, "ext", {**allow_list("192.168.1.20/32"), "http.routers.web.rule": "Host(`ext.test`)"})
     claims = {"HTTP middleware lan": "notes", "HTTP router web": "notes"}
     table = table_of(*[owner] * is_owner_running, proxy, proxies=PROXIES, claims=claims)
-    http = json.loads(render_traefik(table, proxy.memberships, "ext/web"))["http"]
+    http = parse_document(render_traefik(table, proxy.memberships, "ext/web"))["http"]
     cidrs = {name: options["ipallowlist"]["sourcerange"] for name, options in http["middlewares"].items()}
     assert cidrs["lan"] == cidrs[http["routers"]["web.ext"]["middlewares"][0]] == ["192.168.1.20/32"]
     if is_owner_running:

@@ -152,7 +152,7 @@ def test_networks_in_one_subnet_are_matched_by_name(of_proxy: str, of_site: str,
     proxy = member(1, "edge", {}, addresses=((ip_interface("10.32.0.1/12"), of_proxy),))
     table = table_of(proxy, member(2, "shop", SITE, addresses=((ip_interface("10.32.0.2/12"), of_site),)))
     assert list_sites(table, SETTINGS, {}).rows[0]["Backends"][0]["State"] == state
-    assert (b"10.32.0.2" in render_traefik(table, proxy.memberships)) == (state == "up")
+    assert (b"10.32.0.2" in render_traefik(table, proxy.memberships).body) == (state == "up")
     assert ("10.32.0.2" in render_caddyfile(table, proxy.memberships, ProxyType.CADDY)) == (state == "up")
 
 
