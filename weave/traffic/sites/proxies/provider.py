@@ -122,7 +122,7 @@ class ProviderServer:
     async def _accept_connections(self, container: str, listener: _Listener, listening: socket.socket) -> None:
         def get_document() -> Document | None:
             if (document := self._get_document(container)) is not None:
-                listener.loads.record_poll(document, trio.current_time())
+                document = listener.loads.answer_poll(document, trio.current_time())
                 self._publish_states()
             return document
 

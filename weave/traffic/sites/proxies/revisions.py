@@ -25,9 +25,10 @@ from weave.traffic.sites.traefik.objects import ROUTERS, SERVICES
 REVISION_PATH = "/loaded/"
 REVISION_NAME = "weave:revision"
 """The name of the service, and the prefix of its routers. No label can define a name with a colon."""
-HEALTH_CHECK_INTERVAL = "3s"
+HEALTH_CHECK = {"interval": "1s", "timeout": "900ms"}
+"""Each reload restarts the interval, so it is shorter than Traefik's throttle of 2 s."""
 LOAD_TIMEOUT_S = 10.0
-"""Twice the time that a load needs: Traefik's throttle of 2 s, and one health check interval."""
+"""Three times the time that a load needs: Traefik's throttle, and one health check interval."""
 MIN_POLLS = 3
 """The polls that show that a Traefik has had the CPU during the timeout."""
 MAX_POLLED_REVISIONS = 16
@@ -59,7 +60,7 @@ def build_document(config: Options, definitions: Collection[Definition]) -> Docu
     revision = blake2s(_encode(config), digest_size=8).hexdigest()
     balancer = {
         "servers": [{"url": f"http://127.0.0.1:{PROVIDER_PORT}"}],
-        "healthcheck": {"path": REVISION_PATH + revision, "interval": HEALTH_CHECK_INTERVAL, "timeout": "2s"},
+        "healthcheck": {"path": REVISION_PATH + revision, **HEALTH_CHECK},
     }
     http = config["http"] | {
         ROUTERS: config["http"][ROUTERS] | routers,
@@ -93,7 +94,7 @@ def _encode(config: Options) -> bytes:
 
 @dataclass(slots=True)
 class _Wait:
-    """The polls since a Traefik has last made progress."""
+    """The polls of a document that a Traefik has not confirmed."""
 
     suspects: frozenset[str]
     started_at: float
@@ -123,9 +124,16 @@ class LoadTracker:
         """Return whether the Traefik serves a document."""
         return document.revision == self._loaded_revision if document.revision else document == self.polled
 
-    def record_poll(self, document: Document, now: float) -> None:
-        """Record that the Traefik has received a document."""
-        self.polled = document
+    def answer_poll(self, document: Document, now: float) -> Document:
+        """Return the document for a poll. One with suspects stays until its result, however often the sites change."""
+        if self.polled and self._wait and self._wait.suspects and self._wait.suspects.isdisjoint(self.omitted_sets):
+            document = self.polled
+        self._record_poll(document, now)
+        return document
+
+    def _record_poll(self, document: Document, now: float) -> None:
+        if document != self.polled:
+            self.polled, self._wait = document, None
         self._sets_by_revision[document.revision] = document.option_sets
         if len(self._sets_by_revision) > MAX_POLLED_REVISIONS:
             del self._sets_by_revision[next(iter(self._sets_by_revision))]
@@ -134,8 +142,7 @@ class LoadTracker:
             del self._untried_sets[:1]
             return
         suspects = document.option_sets - self._loaded_sets
-        if self._wait is None or self._wait.suspects != suspects:
-            self._wait = _Wait(suspects, now)
+        self._wait = self._wait or _Wait(suspects, now)
         self._wait.poll_count += 1
         if now - self._wait.started_at < LOAD_TIMEOUT_S or self._wait.poll_count < MIN_POLLS:
             return

@@ -78,7 +78,7 @@ def parse_labels(labels: Iterable[tuple[str, str]]) -> Options:
 
 def list_newer_options(config: Options) -> tuple[str, ...]:
     """Return the options in parsed labels that Traefik 2.11 lacks, sorted, and with `*` for each name."""
-    return tuple(sorted({*_list_missing_options(config, load_schema(OLDEST_SCHEMA), "traefik")}))
+    return tuple(sorted({*_list_missing_options(config, load_schema(OLDEST_SCHEMA), "traefik")})) if config else ()
 
 
 def _list_missing_options(value: object, schema: Schema | None, path: str) -> Iterator[str]:

@@ -37,10 +37,12 @@ class Traefik:
     def run(self, sites: Sequence[Member], polls: int = 40) -> set[str]:
         for _ in range(polls):
             self._now += POLL_INTERVAL_S
-            document = render_traefik(self.table(sites), MEMBERSHIPS)
-            self.tracker.record_poll(document, self._now)
+            document = self.tracker.answer_poll(render_traefik(self.table(sites), MEMBERSHIPS), self._now)
+            is_reloaded = document != self.loaded
             if not any(option.encode() in document.body for option in self.unknown):
                 self.loaded = document
+                if is_reloaded:
+                    continue  # a reload restarts the interval of the health check
             if self.loaded.revision:
                 self.tracker.record_load(self.loaded.revision)
         return set(parse_document(self.loaded).get("http", {}).get("routers", ()))
@@ -48,7 +50,7 @@ class Traefik:
 
 def test_only_the_container_with_the_unknown_option_is_left_out() -> None:
     traefik, sites = Traefik(NEWER_OPTIONS), [site(2), site(3, "accesslogs")]
-    assert traefik.run(sites, polls=4) == {"site2"}
+    assert traefik.run(sites, polls=5) == {"site2"}
     [problem] = traefik.table(sites).problems
     assert problem.finding.cause == (
         "the proxies ignore container project3-3: the proxy edge-1 is too old for the option "
@@ -66,6 +68,19 @@ def test_a_traefik_serves_exactly_the_containers_whose_options_it_knows(seed: in
         expected = {f"site{number}" for number, used in options.items() if set(used).isdisjoint(traefik.unknown)}
         assert traefik.run([site(number, *used) for number, used in options.items()]) == expected
         assert not traefik.tracker.is_stuck
+
+
+@pytest.mark.parametrize("unknown", [(), NEWER_OPTIONS])
+def test_constant_changes_neither_prevent_nor_falsify_the_result(unknown: Collection[str]) -> None:
+    traefik = Traefik(unknown)
+    for number in range(4, 14):
+        served = traefik.run([site(3, "accesslogs"), site(number)], polls=1)
+        assert not traefik.tracker.is_stuck
+    assert served == ({"site13"} if unknown else {"site3", "site13"})
+
+
+def test_a_container_without_options_has_no_newer_ones() -> None:
+    assert member(2, "shop", {"enable": "true"}).option_set == ""
 
 
 def test_a_traefik_that_loads_nothing_is_stuck_until_it_loads_again() -> None:
