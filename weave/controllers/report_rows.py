@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from weave.api.report import DnsRecordReport, EndpointReport
-from weave.controllers.containers.gossip.endpoints import endpoint_to_report
+from weave.controllers.containers.gossip.endpoints import endpoint_to_report, hide_endpoint_labels
 from weave.dns.records.record_store import RecordStore
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
@@ -28,6 +28,13 @@ class EndpointRowCache:
         self._remote_endpoints: Sequence[Endpoint] = ()
         self._nicknames: Mapping[PeerName, str] = {}
         self._rows: list[EndpointReport] = []
+        self._public_rows: tuple[object, frozenset[str], list[EndpointReport]] = (None, frozenset(), [])
+
+    def with_hidden_labels(self, rows: list[EndpointReport], selector_keys: frozenset[str]) -> list[EndpointReport]:
+        """Return the result of `rows` without the values of unused labels; the same list while nothing changes."""
+        if self._public_rows[0] is not rows or self._public_rows[1] != selector_keys:
+            self._public_rows = rows, selector_keys, [hide_endpoint_labels(row, selector_keys) for row in rows]
+        return self._public_rows[2]
 
     def rows(
         self, local: Sequence[Endpoint], remote: Sequence[Endpoint], nicknames: Mapping[PeerName, str]

@@ -409,10 +409,14 @@ class RouterCore:
         )
 
     def all_endpoints(self) -> list[EndpointReport]:
-        """Return the status report's rows for the container interfaces of all hosts."""
+        """Return the container interfaces of all hosts, with all their gossiped labels."""
         return self._endpoint_rows.rows(
             self.endpoint_publisher.local_endpoints(), self.link_manager.endpoints(), self.mesh.core.nicknames()
         )
+
+    def reported_endpoints(self) -> list[EndpointReport]:
+        """Return `all_endpoints` for a report, which must have no secret."""
+        return self._endpoint_rows.with_hidden_labels(self.all_endpoints(), self.selector_keys.all_keys)
 
     def _build_direct_routing(self) -> DirectRoutingController | None:
         settings = self.settings

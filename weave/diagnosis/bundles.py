@@ -8,7 +8,7 @@ The keys of the RPC operation `bundle`:
 
 import json
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 import trio
@@ -16,8 +16,10 @@ import trio
 from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import Report
 from weave.config.settings import Settings
+from weave.controllers.containers.gossip.endpoints import hide_endpoint_labels
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.diagnosis.gather.bundle import collect_bundle_files
+from weave.model.containers.reported_labels import HIDDEN
 from weave.model.names import PeerName
 from weave.wire import Plain, WireError, expect_bytes, expect_int
 
@@ -27,6 +29,7 @@ MAX_CHUNKS = 24
 HOST_DEADLINE_S = 10.0
 MAX_TEXT_BYTES = 16 << 20
 """The limit on the decompressed size of one host's files."""
+REPORT_FILE = "report.json"
 Files = Mapping[str, str]
 
 
@@ -48,15 +51,17 @@ class BundleCollector:
         responses, missing = await call_all_hosts(
             hosts, lambda peer, _: self._fetch_remote_files(peer), HOST_DEADLINE_S
         )
+        labels = (label for row in report["Endpoints"] for label in row["Labels"].items())
+        selector_keys = {key for key, value in labels if value != HIDDEN}
         return {
             nicknames[me]: await self._collect_local_files(),
-            **responses,
+            **{host: hide_labels_in_files(files, selector_keys) for host, files in responses.items()},
             **{host: {"missing.txt": f"{host} {why}\n"} for host, why in missing.items()},
         }
 
     async def _collect_local_files(self) -> Files:
         files = await trio.to_thread.run_sync(partial(collect_bundle_files, self._settings.passwords))
-        return {"report.json": json.dumps(self._build_report(), indent=1), **files}
+        return {REPORT_FILE: json.dumps(self._build_report(), indent=1), **files}
 
     async def _fetch_remote_files(self, peer: PeerName) -> Files:
         first = await self._rpc.call(peer, {"o": "bundle", "i": 0})
@@ -76,6 +81,16 @@ class BundleCollector:
         if number >= len(self._bundle_chunks):
             raise WireError(f"the bug report bundle has no chunk {number}")
         return {"z": self._bundle_chunks[number], "n": len(self._bundle_chunks)}
+
+
+def hide_labels_in_files(files: Files, selector_keys: Collection[str]) -> Files:
+    """Hide unused label values in the report of another host, because a router of 4.0.0 reports them all."""
+    try:
+        report = json.loads(files[REPORT_FILE])
+        report["Endpoints"] = [hide_endpoint_labels(row, selector_keys) for row in report["Endpoints"]]
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
+        return {**files, REPORT_FILE: "the host has sent an invalid report\n"}
+    return {**files, REPORT_FILE: json.dumps(report, indent=1)}
 
 
 def unpack_files(packed: bytes) -> Files:

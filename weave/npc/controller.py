@@ -62,6 +62,8 @@ from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.npc")
 
+MAX_REPORTED_KEYS = 32
+"""How many label keys of selectors fit into a request to the router. Its reports hide the values of further labels."""
 MAX_BACKOFF_S = 2.0
 """The backoff limit. It is low, because new pods have no network until a reconcile pass succeeds."""
 NFLOG_RETRY_S = 60.0
@@ -330,14 +332,15 @@ class PolicyController:
     async def _enforce_with_selected_labels(self, endpoints: Sequence[NetworkEndpoint]) -> None:
         """Enforce once the endpoints have all labels that policies name, and then let the router withhold the rest."""
         with suppress(WeaveError):  # the other selectors must apply, and the report below raises a lasting error
-            if await self.router_watcher.request_missing_labels(self._find_selector_keys()):
+            if await self.router_watcher.request_missing_labels(traefik_keys(self._find_selector_keys())):
                 return
         await self._enforce(endpoints)
         await self.router_watcher.report_selector_keys(self._selector_keys[1] | self._find_selector_keys())
 
     def _find_selector_keys(self) -> frozenset[str]:
         if self.pod_source is PodSource.CONTAINERS and self._selector_keys[0] is not (policies := self.policies):
-            self._selector_keys = policies, traefik_keys(collect_references([policies]).pod_label_keys)
+            keys = collect_references([policies]).pod_label_keys
+            self._selector_keys = policies, traefik_keys(keys).union(sorted(keys, key=len)[:MAX_REPORTED_KEYS])
         return self._selector_keys[1]
 
     async def _enforce(self, endpoints: Sequence[NetworkEndpoint]) -> None:

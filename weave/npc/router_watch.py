@@ -86,7 +86,7 @@ class RouterEndpointWatcher:
         return not keys <= present and await self.report_selector_keys(keys | present)
 
     async def report_selector_keys(self, keys: frozenset[str]) -> bool:
-        """Report the keys of Traefik's labels that policies name; return whether the router has got a change."""
+        """Report the label keys that policies name; return whether the router has got a change."""
         if self.error or keys == self._selector_keys:
             return False
         path = request_path("endpoints", "selector-keys", query={"keys": sorted(keys)} if keys else None)

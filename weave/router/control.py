@@ -239,7 +239,7 @@ class RouterControl:
         return None if prefixes is None else (*settings.ipalloc_range, *settings.network_range, *prefixes)
 
     def policy_selector_keys(self) -> Sequence[str] | None:
-        """Return the keys of Traefik's labels that this host's policies select on; None if they are unknown."""
+        """Return the label keys that this host's policies select on; None if they are unknown."""
         return self._core.selector_keys.policy_keys
 
     def set_policy_selector_keys(self, keys: Sequence[str]) -> None:

@@ -40,7 +40,7 @@ def status_report(core: RouterCore, name_rows: DnsRecordRowCache, *, is_ready: b
         else report.dns_report(
             core.name_servers.server, core.record_store, core.settings, name_rows.rows(core.record_store)
         ),
-        "Endpoints": core.all_endpoints(),
+        "Endpoints": core.reported_endpoints(),
         "Links": report.link_reports(
             core.link_manager.links_with_direct_routing_state(),
             core.sleeve.statuses,

@@ -18,7 +18,7 @@ from weave.api.diagnosis.findings import Finding
 from weave.api.errors import Conflict, NotFound
 from weave.api.report import EndpointReport
 from weave.controllers.component import CheckInputs, Component
-from weave.controllers.containers.gossip.endpoints import endpoint_to_report
+from weave.controllers.containers.gossip.endpoints import endpoint_to_report, hide_endpoint_labels
 from weave.controllers.containers.ips.addresses import EXPOSE_OWNER_ID
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
@@ -510,7 +510,9 @@ class ClusterController:
         nicknames = self._inter_cluster_mesh.core.nicknames()
         return next(
             (
-                endpoint_to_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False)
+                hide_endpoint_labels(
+                    endpoint_to_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False), ()
+                )
                 for endpoint in self._dependencies.import_sinks.endpoint_table.find_by_address(address)
                 if endpoint.peer is not None
             ),

@@ -37,6 +37,20 @@ TRAEFIK_CONFIG_PREFIXES = ("traefik.http", "traefik.tcp", "traefik.udp", "traefi
 
 As in Traefik, a prefix has no final dot. So `traefik.https.routers` is an invalid option, and is not ignored."""
 
+IDENTITY_LABELS = (
+    COMPOSE_SERVICE,
+    "app.kubernetes.io/name",
+    "app",
+    "k8s-app",
+    "name",
+    "app.kubernetes.io/instance",
+    "app.kubernetes.io/component",
+    "component",
+    "tier",
+    "role",
+)
+"""The well-known labels that name an application, in the order in which a suggested selector prefers them."""
+
 HAS_VOLUME = "weave.local/has-volume"
 """Marks a Compose container that stores data on its host. The router sets the label."""
 

@@ -229,7 +229,7 @@ async def _attach_secondary_interface(control: RouterControl, call: ApiCall) -> 
 @_api.route(
     "PUT",
     "/endpoints/selector-keys",
-    "Publish the Traefik labels that policies select on",
+    "Publish the labels that policies select on",
     "the keys",
     ArgumentSpec("keys", ArgumentType.TEXTS, "The label keys.", ("traefik.http.routers.admin.entrypoints",)),
 )

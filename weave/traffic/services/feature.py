@@ -59,7 +59,7 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
     vips.drain.get_service_reports.subscribe(services.status.reports)
     vips.drain.count_backend_connections.subscribe(backends.count_connections)
     state.on_definitions_changed.subscribe(
-        lambda _names: core.selector_keys.set_feature_keys("services", state.traefik_selector_keys())
+        lambda _names: core.selector_keys.set_feature_keys("services", state.selector_keys())
     )
 
     async def wait_until_published() -> None:

@@ -48,10 +48,11 @@ class ServiceState:
         """Return all services, sorted by name."""
         return dict(sorted(self.definitions.live_values().items()))
 
-    def traefik_selector_keys(self) -> set[str]:
-        """Return the label keys of the selectors that mention Traefik."""
-        selectors = (service.spec.selector for service in self.definitions.live_values().values())
-        return {key for text in selectors if "traefik." in text.lower() for key in parse_selector_labels(text) or ()}
+    def selector_keys(self) -> set[str]:
+        """Return the label keys of the selectors, except those of the label `weave.service`."""
+        services = self.definitions.live_values().items()
+        selectors = {row.spec.selector for name, row in services if row.spec.selector != service_label_selector(name)}
+        return {key for text in selectors for key in parse_selector_labels(text) or ()}
 
     def services_by_name(self, names: Iterable[str]) -> Mapping[str, Service]:
         """Return the named services, skipping unknown names."""

@@ -4,10 +4,13 @@ key    the six bytes of the MAC
 value  an `Endpoint`; unknown keys are skipped
 """
 
+from collections.abc import Collection
+
 from weave.api.report import EndpointReport
 from weave.mesh import channels
 from weave.model.addresses import mac_bytes
 from weave.model.containers.labels import check_labels
+from weave.model.containers.reported_labels import hide_unused_values
 from weave.model.names import PeerName
 from weave.net.model import Endpoint
 from weave.schema import IP_INTERFACE, TEXT, Codec, Key, Record, list_of, map_of, sort_map, text
@@ -70,3 +73,9 @@ def endpoint_to_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_
     if endpoint.network_name:
         row["Network"] = endpoint.network_name
     return row
+
+
+def hide_endpoint_labels(row: EndpointReport, selector_keys: Collection[str]) -> EndpointReport:
+    """Return a row without the values of the labels that neither weave nor a selector uses."""
+    labels = hide_unused_values(row["Labels"], selector_keys)
+    return row if labels == row["Labels"] else {**row, "Labels": labels}

@@ -1,7 +1,8 @@
-"""Collect the keys of Traefik's labels that selectors name, so that only those labels are gossiped.
+"""Collect the label keys that selectors name. Reports show their values, and Traefik's labels are gossiped for them.
 
 Every host has all services and egress rules. Only `weave-npc` knows a host's policies, and these can select the
-containers of other hosts. So each router stores the keys that its `weave-npc` reports, and advertises them.
+containers of other hosts. So each router stores the keys of Traefik that its `weave-npc` reports, and
+advertises them.
 
 A label is withheld again only when all selectors are known: after the sync, and once all peers have sent their keys.
 """
@@ -65,24 +66,35 @@ class SelectorKeyController:
             on_containers_changed=self._on_containers_changed,
         )
 
+    @property
+    def all_keys(self) -> frozenset[str]:
+        """Return the keys that the services, the egress rules and this host's policies name."""
+        return frozenset(self.policy_keys or ()).union(*self._keys_by_feature.values())
+
     def set_policy_keys(self, keys: Sequence[str]) -> None:
         """Replace the keys that this host's policies name; raise `LocalError` if they are invalid."""
-        if (valid := _parse_keys(list(keys))) is None:
+        if (valid := _parse_keys(sorted(traefik_keys(keys)))) is None:
             raise LocalError(
-                "the keys must begin with traefik.http., .tcp., .udp. or .tls., and have at most "
-                f"{MAX_CHARACTERS} characters in all; select the containers by other labels"
+                f"the keys of Traefik's labels must have at most {MAX_CHARACTERS} characters in all; select the "
+                "containers by other labels"
             )
-        if valid != self.policy_keys:
+        has_changed = valid != self._traefik_policy_keys
+        self.policy_keys = sorted(set(keys))
+        if has_changed:
             for mesh in self._meshes:
                 mesh.set_feature(FEATURE, valid)
-            self.policy_keys = valid
             self._publish_labels(valid)
 
     def set_feature_keys(self, feature: str, keys: Iterable[str]) -> None:
         """Replace the label keys that the selectors of a feature name."""
-        if (named := traefik_keys(keys)) != self._keys_by_feature.get(feature, frozenset()):
-            self._keys_by_feature[feature] = named
+        previous = traefik_keys(self._keys_by_feature.get(feature, ()))
+        self._keys_by_feature[feature] = frozenset(keys)
+        if (named := traefik_keys(self._keys_by_feature[feature])) != previous:
             self._publish_labels(named)
+
+    @property
+    def _traefik_policy_keys(self) -> list[str] | None:
+        return None if self.policy_keys is None else sorted(traefik_keys(self.policy_keys))
 
     def _publish_labels(self, keys: Iterable[str]) -> None:
         self._containers.set_selector_keys(self._containers.selector_keys.union(keys))
@@ -107,12 +119,12 @@ class SelectorKeyController:
         self._reconciler.trigger()
 
     async def _reconcile(self) -> None:
-        keys = self.policy_keys
+        keys = self._traefik_policy_keys
         peers = [peer for mesh in self._meshes for peer in mesh.core.peers() if not peer.is_self]
         of_policies = [keys, *(_parse_keys(peer.features.get(FEATURE)) for peer in peers)]
         is_complete = self._synced.is_finished() and None not in of_policies
         kept = frozenset[str]() if is_complete else self._containers.selector_keys
-        self._containers.set_selector_keys(kept.union(*filter(None, of_policies), *self._keys_by_feature.values()))
+        self._containers.set_selector_keys(kept.union(*filter(None, of_policies), traefik_keys(self.all_keys)))
         if (keys or []) != (self._stored_keys or []):
             await self._store.commit([POLICY_KEYS.put(ROW, keys) if keys else POLICY_KEYS.delete(ROW)])
             self._stored_keys = keys

@@ -89,5 +89,14 @@ async def test_a_container_fails_closed_while_its_selected_labels_exceed_the_lim
         assert {LABELS_UNKNOWN, "app"} <= (await gossiped(host)).keys()
         keys.set_policy_keys([])
         assert await gossiped(host) == WITHHELD
-        with pytest.raises(LocalError, match="must begin with"):
-            keys.set_policy_keys(["app"])
+        with pytest.raises(LocalError, match="at most 8192 characters"):
+            keys.set_policy_keys([f"traefik.http.routers.r{number}.rule" for number in range(400)])
+
+
+async def test_other_keys_of_selectors_are_known_but_not_advertised(autojump_clock: object) -> None:
+    async with fake_host() as host, running(host) as (keys, mesh):
+        keys.set_policy_keys(["team", KEY])
+        keys.set_feature_keys("services", ["zone"])
+        await gossiped(host)
+        assert keys.all_keys == {"team", "zone", KEY}
+        assert mesh.advertised == {FEATURE: [KEY]}, "as 4.0.0 requires"
