@@ -17,7 +17,7 @@ import trio
 
 from weave.api.codes import advised_router_option
 from weave.api.diagnosis.check import FindingReport
-from weave.api.monitoring.flows import FlowQuery, FlowReport, FlowsReport, quota_owner_of_flow
+from weave.api.monitoring.flows import FlowEndpointReport, FlowQuery, FlowReport, FlowsReport, quota_owner_of_flow
 from weave.api.monitoring.workloads import workload_of_flow_endpoint
 from weave.config.advice import config_command_hint
 from weave.defaults import DEFAULT_SOCKET
@@ -85,7 +85,10 @@ def build_web_ui_sections(router: PageSource) -> Mapping[str, WebUiSection]:
             )
         )
 
+    report_section = WebUiSection(report, 1.0)
+
     async def pairs() -> SectionData:
+        await report_section.latest_data()  # the flows refer to its containers
         return SectionData(to_json(to_compact_flows_report(await router.flows_report(FlowQuery()), overview)))
 
     checked_generation = 0
@@ -110,7 +113,7 @@ def build_web_ui_sections(router: PageSource) -> Mapping[str, WebUiSection]:
         )
 
     return {
-        "report": WebUiSection(report, 1.0),
+        "report": report_section,
         "flows": WebUiSection(flows, 1.5),
         "pairs": WebUiSection(pairs, 1.5),
         "check": WebUiSection(check, CHECK_INTERVAL_S, lambda: checked_generation != overview.host_generation),
@@ -133,21 +136,23 @@ def to_compact_flows_report(flows_report: FlowsReport, overview: OverviewRendere
     """Return the flows in the web UI's compact format: one array per flow, about a sixth of the usual size.
 
     An array identifies its source and destination only by IP. The result's key `Ends` maps each IP to its details, such
-    as its workload, unless the browser already has that IP from `overview`.
+    as its workload, unless the browser already has that IP from `overview`. A former owner of an IP is IP#ID.
     """
-    ends = {
-        end["Address"]: end
-        for row in flows_report["Flows"]
-        for end in (row["From"], row["To"])
-        if end["Address"] not in overview.listed_container_ips
-    }
+    listed = overview.listed_container_by_ip
+
+    def refer_to(end: FlowEndpointReport) -> str:
+        address, container = end["Address"], end["ContainerID"]
+        return address if listed.get(address, container) == container else f"{address}#{container}"
+
+    endpoints = (end for row in flows_report["Flows"] for end in (row["From"], row["To"]))
+    ends = {reference: end for end in endpoints if (reference := refer_to(end)) not in listed}
     for address in _list_ips_with_conflicting_names(flows_report["Flows"]) & ends.keys():
         ends[address] = {**ends[address], "Name": address}
     return {
         "Pairs": [
             (
-                row["From"]["Address"],
-                row["To"]["Address"],
+                refer_to(row["From"]),
+                refer_to(row["To"]),
                 row["Protocol"],
                 row["Port"],
                 row["Connections"],
@@ -161,7 +166,11 @@ def to_compact_flows_report(flows_report: FlowsReport, overview: OverviewRendere
             for row in flows_report["Flows"]
         ],
         "Ends": {
-            address: {**end, "Workload": workload_of_flow_endpoint(end, overview.workload_by_ip)}
+            address: {
+                **end,
+                "Workload": workload_of_flow_endpoint(end, overview.workload_by_container),
+                "IsCompose": "Workload" in end,
+            }
             for address, end in ends.items()
         },
         "Requests": flows_report["Requests"],

@@ -5,15 +5,21 @@ of them has changed.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
-from weave.api.monitoring.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
+from weave.api.monitoring.workloads import (
+    ContainerWorkload,
+    endpoint_ips,
+    endpoints_with_workloads,
+    select_workload_labels,
+)
 from weave.api.networks import NetworkReport
 from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import DnsRecordReport, EndpointReport, Report
 from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
 from weave.api.traffic.services import count_backends, describe_backends
 from weave.model.addresses import IPNetwork, ip_interface, ip_network
+from weave.model.containers.labels import compose_service_of, pod_key_of
 from weave.model.containers.policy_labels import decode_policy_labels
 
 MAX_ROWS = 5000
@@ -26,10 +32,10 @@ class OverviewRenderer:
     """Converts status reports to JSON for the web UI, and caches the latest result."""
 
     def __init__(self, to_json: Callable[[object], str]) -> None:
-        self.workload_by_ip: Mapping[str, str] = {}
-        """The workload of each container IP in the latest report."""
-        self.listed_container_ips: Collection[str] = ()
-        """The IPs of the containers in the latest overview."""
+        self.workload_by_container: Mapping[str, str] = {}
+        """The workload of each container ID in the latest report."""
+        self.listed_container_by_ip: Mapping[str, str] = {}
+        """The IDs of the containers in the latest overview."""
         self.host_generation = 0
         """Counts the changes of the hosts' states. The web UI shows a check only beside the hosts that it has seen."""
         self._host_states: object = None
@@ -61,12 +67,13 @@ class OverviewRenderer:
             self._networks = networks
             self._container_count_by_peer = count_containers_by_peer(report)
             members = list(endpoints_with_workloads(report))
-            self.workload_by_ip = {
-                address: member.workload_name for row, member in members for address in endpoint_ips(row)
-            }
+            self.workload_by_container = {row["ContainerID"]: member.workload_name for row, member in members}
             containers = _group_by_container(members)
-            self.listed_container_ips = {
-                address for rows, _ in containers[:MAX_ROWS] for row in rows for address in endpoint_ips(row)
+            self.listed_container_by_ip = {
+                address: row["ContainerID"]
+                for rows, _ in containers[:MAX_ROWS]
+                for row in rows
+                for address in endpoint_ips(row)
             }
             lists = self._to_json(_container_and_dns_rows(report, containers, networks))
             self._containers_and_dns_json = (
@@ -107,6 +114,11 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
         "Version": report["Version"],
         "Domain": "" if report["DNS"] is None else report["DNS"]["Domain"].rstrip("."),
         "Unreachable": unreachable_hosts(parse_status({**report, "Endpoints": [], "DNS": None})),
+        "WithoutRouter": [
+            nicknames[peer["Name"]]
+            for peer in report["Router"]["Peers"]
+            if peer["CarriesTraffic"] and not peer["Reachable"]
+        ],
         "Drained": report.get("Drained", []),
         "Ranges": [
             {
@@ -227,6 +239,8 @@ def _container_row(interfaces: Sequence[EndpointReport], names: Mapping[str, str
         "Addresses": addresses,
         "Name": name.removesuffix(f".{domain}").rstrip("."),
         "Labels": decode_policy_labels(row["Labels"]),
+        "IsCompose": compose_service_of(row["Labels"]) is not None,
+        "IsSelectable": bool(select_workload_labels(row["Labels"]) or pod_key_of(row["Labels"])),
     }
 
 

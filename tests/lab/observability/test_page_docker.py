@@ -18,6 +18,7 @@ from weave.lab.names import namespace
 
 pytestmark = [*LAB, pytest.mark.needs("chromium", "dockerd", "docker"), pytest.mark.timeout(400)]
 HOSTS = {"web": "h1", "job": "h1", "db": "h2"}
+SERVICES = ("job", "scraper", "db", "cache")
 POLICY = """
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -76,7 +77,7 @@ def test_probes_stay_probes_and_allow_opens_one_connection(tmp_path: Path) -> No
             net.lab.kill("h1", signal.SIGKILL)
             assert list_denied_ports() == {80}
             page.go(select="workload:db")
-            page.shows("Down", ".hosts")
+            page.shows("Router down", ".hosts")
             for field, name in (("from", "web"), ("to", "db")):
                 page.run(f"document.querySelector('[name={field}]').value = '{addresses[name]}'")
             without_router = run_check(page, "tcp/80")
@@ -90,3 +91,54 @@ def test_probes_stay_probes_and_allow_opens_one_connection(tmp_path: Path) -> No
         assert [reaches("job", "db", 80), reaches("job", "db", 9187)] == [True, False]
         assert [reaches("web", "db", 9187), reaches("db", "web", 80)] == [True, True]
         assert without_router.startswith("Not checked"), without_router
+
+
+def write_project(file: Path, allowed: str) -> Path:
+    """Write a project whose `cache` has a policy label, and whose two kinds of client have equal labels."""
+    services = {name: {"image": IMAGE, "command": ["serve", name], "stop_grace_period": "0s"} for name in SERVICES}
+    services["job"] |= {"scale": 2, "labels": {"team": "data"}}
+    services["scraper"] |= {"labels": {"team": "data"}}
+    services["db"] |= {"labels": {"app": "db"}}
+    services["cache"] |= {"labels": {"weave.allow": allowed}}
+    file.write_text(json.dumps({"services": services, "networks": {"default": {"name": "shop", "external": True}}}))
+    return file
+
+
+@pytest.mark.needs("docker-compose")
+def test_the_command_and_the_advice_admit_only_the_compose_service(tmp_path: Path) -> None:
+    with docker_hosts("webc", VERSIONS[-1]) as hosts:
+        net, docker, file = hosts.net, hosts.docker["h2"], tmp_path / "compose.json"
+
+        def list_replicas(service: str) -> list[str]:
+            return docker.run("ps", "-q", f"--filter=label=com.docker.compose.service={service}").split()
+
+        def reaches(client: str, server: str, port: int = 80) -> bool:
+            return not docker.call(
+                "exec", client, "timeout", "1", "wget", "-qO-", f"http://{server}:{port}/"
+            ).returncode
+
+        docker.create_network("shop")
+        docker.start_project("shop", write_project(file, "db:80"))
+        [job, other_job], [scraper], [db] = map(list_replicas, ("job", "scraper", "db"))
+        docker.run("exec", db, "httpd", "-p", "9187", "-h", "/www")
+        (tmp_path / "db.yaml").write_text(POLICY)
+        net.weave("h2", "policy", "apply", str(tmp_path / "db.yaml"), "--watch=1s")
+        net.until(lambda: reaches(db, "cache"), bool, "db does not reach cache")
+        assert not any(reaches(job, *server) for server in (("db", 80), ("db", 9187), ("cache", 80)))
+
+        with browser(kernel.inside(namespace(net.lab.name, "h2"))) as page:
+            page.open(net.weave("h2", "ui", "--no-browser").split()[0])
+            page.go(view="connections", q="tcp/9187")
+            page.shows("tcp/9187", "tbody")
+            page.click("tbody a", "Details")
+            page.shows("Allow this connection")
+            net.weave("h2", *page.texts("[aria-label=Commands] code")[1].split()[1:])
+            page.go(select="workload:shop/job", to="workload:shop/cache")
+            page.shows("this entry to the label weave.allow")
+            docker.compose(
+                "shop", write_project(file, f"db:80,{page.texts('[aria-label=Commands] code')[1]}"), "up", "-d", "cache"
+            )
+        net.until(lambda: reaches(job, "cache"), bool, "job does not reach cache")
+        for client, is_admitted in ((job, True), (other_job, True), (scraper, False)):
+            assert [reaches(client, "db", 9187), reaches(client, "cache")] == [is_admitted] * 2, client
+        assert not reaches(job, "db", 80)

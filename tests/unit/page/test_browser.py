@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 import trio
@@ -10,6 +11,7 @@ import trio
 from tests.lab.browser import Page, browser
 from tests.unit.diagnosis.builders import check_report, finding
 from tests.unit.page.networks import NETWORKS, Network, crowded, denied, healthy, probes, served
+from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 pytestmark = pytest.mark.needs("chromium")
 MARKUP = "<img/src=x/onerror=document.title=666>"
@@ -38,7 +40,7 @@ COLLISIONS = """(() => {
     for (const [, command, text] of path.getAttribute("d").matchAll(/([A-Za-z])([^A-Za-z]*)/g)) {
       const numbers = text.split(" ").map(Number);
       const [x1, y1, x2, y2, x3, y3] = {M: () => [...numbers, ...numbers, ...numbers], C: () => numbers,
-        H: () => [x, y, numbers[0], y, numbers[0], y]}[command]();
+        H: () => [x, y, numbers[0], y, numbers[0], y], V: () => [x, y, x, numbers[0], x, numbers[0]]}[command]();
       for (let t = 0.02; command !== "M" && t < 1; t += 0.04) {
         const at = (a, b, c, d) => (1 - t) ** 3 * a + 3 * (1 - t) * t * ((1 - t) * b + t * c) + t ** 3 * d;
         const [px, py] = [origin.left + zoom * at(x, x1, x2, x3), origin.top + zoom * at(y, y1, y2, y3)];
@@ -278,7 +280,7 @@ def test_the_details_show_policies_commands_and_where_probes_stopped(page):
         page.shows("cron → db", "#details-title")
         assert page.texts("#details .command code") == [
             f"weave policy trace {client} {server} tcp/5432",
-            f"weave policy allow {client} {server} tcp/5432",
+            "weave policy allow cron db tcp/5432",
         ]
         page.click("button", "Run check")
         page.shows("0 of 3 probes answered")
@@ -336,7 +338,7 @@ def test_the_page_asks_for_the_token_and_reports_a_lost_router(page):
     with served(healthy()) as url:
         page.open(url.partition("#")[0])
         page.shows("Enter the access token")
-        for token, result in (("wrong", "rejected this token"), ("0123456789abcdef", "The network is healthy")):
+        for token, result in (("0123…", "rejected this token"), (url, "The network is healthy")):
             page.run(f"token.value = '{token}'; login.requestSubmit()")
             page.shows(result)
     page.shows("The data below is stale")
@@ -451,10 +453,101 @@ def test_on_a_phone_the_focus_stays_in_the_panel(page, modifiers):
         assert len(visited) == len(page.texts("#details :is(a, button, input)"))
 
 
-def test_a_denial_by_a_label_names_the_label_instead_of_a_command(page):
+def list_commands(page: Page) -> list[str]:
+    return page.texts("[aria-label=Commands] .command code")
+
+
+@pytest.mark.parametrize("is_compose", [True, False])
+def test_the_advice_for_a_label_is_an_entry_that_the_label_can_have(page, is_compose):
     net = Network(1)
-    net.connect(net.add("job", 1), net.add("db", 1), 5432, policy="shop/label:db (ingress)")
+    labels = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "job"} if is_compose else None
+    job = net.add("job", 1, labels)
+    net.connect(job, net.add("db", 1), 5432, policy="shop/label:db (ingress)")
+    with showing(page, net):
+        page.go(select=f"container:{job[0]['Address']}", to="workload:db")
+        page.shows("the label weave.allow of db" if is_compose else "Run job with Compose")
+        assert list_commands(page)[1:] == (["shop/job:5432"] if is_compose else [])
+
+
+def test_the_commands_are_for_the_port_of_the_opened_row(page):
+    net = Network(1)
+    job, db = net.add("job", 1), net.add("db", 1)
+    for port in (5432, 6379):
+        net.connect(job, db, port, policy="default/db (ingress)")
+    with showing(page, net):
+        for port in ("tcp/6379", "tcp/5432"):
+            page.go(view="connections", q=port)
+            page.click("tbody a", "Details")
+            page.shows(f"weave policy allow job db {port}")
+            assert list_commands(page)[0].endswith(port)
+            assert page.run("document.querySelector('[name=port]').value") == port
+
+
+def test_no_rule_is_offered_for_containers_that_no_label_identifies(page):
+    net = Network(1)
+    net.connect(net.add("backup", 2, {"team": "data"}), net.add("db", 1), 5432, policy="default/db (ingress)")
+    with showing(page, net):
+        page.go(select="workload:backup", to="workload:db")
+        page.shows("No policy can select only backup")
+        assert not any("allow" in command for command in list_commands(page))
+
+
+def test_the_denial_of_a_removed_container_does_not_pass_to_the_next_owner_of_its_ip(page):
+    net = Network(1)
+    [successor] = net.add("web", 1)
+    removed = {**successor, "Name": "oneoff", "ContainerID": "f" * 64}
+    net.connect([removed], net.add("db", 1), 5432, policy="default/db (ingress)")
+    with showing(page, net):
+        page.go(view="connections")
+        assert page.cells()[0][0] == "oneoff"
+        page.click("tbody a", "Details")
+        page.shows("oneoff no longer runs")
+        assert list_commands(page) == []
+
+
+def test_a_port_appears_once_although_its_policies_have_changed(page):
+    net = Network(1)
+    jobs, db = net.add("job", 2), net.add("db", 1)
+    for job, policy in zip(jobs, ("default/db", "default/all, default/db"), strict=True):
+        net.connect([job], db, 5432, policy=f"{policy} (ingress)")
     with showing(page, net):
         page.go(select="workload:job", to="workload:db")
-        page.shows("add job-1 and tcp/5432 to the label weave.allow of db-1")
-        assert len(page.texts(".command")) == 1
+        assert len(page.texts("[aria-label=Ports] li")) == 1
+
+
+def test_the_form_accepts_a_workload(page):
+    with showing(page, net := denied()):
+        page.go(select="workload:cron", to="workload:db")
+        type_into(page, "[name=to]", "cache")
+        page.click("button", "Run check")
+        page.shows("probes answered")
+        assert net.checks[0][1] == net.ends["cache-1"]["Address"]
+
+
+def test_a_denied_check_begins_with_its_cause(page):
+    with showing(page, net := denied()):
+        cause = replace(finding("broken", "policy", "h1", "tcp/5432: egress is denied"), code="policy-denies-egress")
+        hops = [{"Host": "h1", "Place": "veth", "There": 3, "Back": 0}]
+        text = check_path(page, net, [cause], [probes("tcp/5432", 0, "the packets were lost", hops)])
+        assert text.rindex("egress is denied") < text.index("probes answered")
+        assert page.texts(".hops .bad") == ["Network policy dropped the probes"]
+
+
+def test_the_containers_of_a_host_without_its_router_are_not_unreachable(page):
+    net = healthy()
+    net.fail("h3")
+    net.the_report["Router"]["Peers"][2]["CarriesTraffic"] = True
+    with showing(page, net):
+        page.shows("Router down", ".hosts")
+        page.go(view="map")
+        assert "unreachable" not in page.texts("#map")[0]
+
+
+def test_the_text_of_the_map_stays_legible_beside_the_panel(page):
+    net = denied()
+    net.connect(net.add("a-workload-with-a-remarkably-long-name-of-its-own", 1), [net.ends["web-1"]], 80)
+    with showing(page, net):
+        page.screen(1280, 800)
+        page.go(view="map", select="workload:db")
+        svg = "document.querySelector('#map svg')"
+        assert page.run(f"{svg}.getBoundingClientRect().width / {svg}.getAttribute('width')") > 0.84

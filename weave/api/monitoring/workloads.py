@@ -1,4 +1,4 @@
-"""Group containers into workloads, for the web UI and for `weave flows` on a terminal. No I/O.
+"""Group containers into workloads, for the web UI, the check, flows and the policy commands. No I/O.
 
 A container's workload name comes from the first matching row:
 
@@ -62,6 +62,14 @@ def identify_workload(container: str, names: Sequence[str], labels: Labels) -> C
     namespace = labels.get(NAMESPACE, "")
     workload = labels.get("app") or (_NUMBER.sub("", name) if names else name)
     return ContainerWorkload(name, f"{namespace}/{workload}" if namespace else workload, namespace)
+
+
+def select_workload_labels(labels: Labels) -> dict[str, str]:
+    """Return the labels that identify a container's workload; empty if only its name does."""
+    for keys in (_NOMAD_LABELS, (COMPOSE_PROJECT, COMPOSE_SERVICE), ("app",)):
+        if all(labels.get(key) for key in keys):
+            return {key: labels[key] for key in keys}
+    return {}
 
 
 def compose_workload_of(labels: Labels) -> str:
@@ -144,21 +152,17 @@ def endpoint_ips(row: EndpointReport) -> list[str]:
     return [text.partition("/")[0] for text in row["Addresses"]]
 
 
-def workloads_by_address(report: Report) -> dict[str, str]:
-    """Return the workload of each container IP in a report."""
-    return {
-        address: member.workload_name
-        for row, member in endpoints_with_workloads(report)
-        for address in endpoint_ips(row)
-    }
+def workloads_by_container(report: Report) -> dict[str, str]:
+    """Return the workload of each container ID in a report. An IP may have had another owner."""
+    return {row["ContainerID"]: member.workload_name for row, member in endpoints_with_workloads(report)}
 
 
 def workload_of_flow_endpoint(endpoint: FlowEndpointReport, workloads: Mapping[str, str]) -> str:
     """Return the workload of a flow's client or server. A removed container is grouped by its name."""
     if "Workload" in endpoint:
         return endpoint["Workload"]
-    if endpoint["Address"] in workloads:
-        return workloads[endpoint["Address"]]
+    if endpoint["ContainerID"] in workloads:
+        return workloads[endpoint["ContainerID"]]
     if endpoint["ContainerID"] == EXPOSE:
         return "hosts"
     if not endpoint["ContainerID"] or endpoint["Name"] == endpoint["ContainerID"][:SHORT_ID]:

@@ -13,9 +13,17 @@ import click
 
 from weave.api.client import NotRunning, Refused, Unreachable
 from weave.api.control import SecondaryInterfaceAttachment
+from weave.api.monitoring.workloads import endpoint_ips, endpoints_with_workloads, workloads_by_container
+from weave.api.report import Report
 from weave.api.text.completion import reject_secondary_ips
 from weave.cli import completion
-from weave.cli.common import GroupWithSuggestions, fetch_secondary_interfaces, print_json, with_output_options
+from weave.cli.common import (
+    GroupWithSuggestions,
+    fetch_secondary_interfaces,
+    print_json,
+    router_client,
+    with_output_options,
+)
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 from weave.cli.policy.apply import apply, apply_allow_policy
 from weave.cli.policy.backends import (
@@ -44,10 +52,10 @@ from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
 from weave.cli.policy.status import status_messages, status_without_npc
 from weave.errors import LocalError
-from weave.model.addresses import ip_address, split_destination
+from weave.model.addresses import IPNetwork, ip_address, ip_network, split_destination
 from weave.npc.explain import allowed_requests, reachability
 from weave.npc.explain import connection as explain
-from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
+from weave.npc.explain.endpoints import UnknownEndpointError, names_service_port, parse_port, resolve_connection_query
 from weave.npc.explain.suggestions.allow_connection import plan_allow_policies
 from weave.npc.policy.evaluation.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
@@ -133,14 +141,20 @@ def trace(
 def allow(source: str, destination: str, port: str, namespace: str) -> None:
     """Add a policy that allows FROM to connect to one port of TO, and changes nothing else.
 
-    The rule covers all replicas of both workloads. It is stored beside the policy that denies the connection: in the
-    network's set, in Kubernetes, or in this host's policy directory. `weave policy ls` lists it.
+    The rule covers all replicas of both workloads. A container outside Compose needs the label `app`. The rule is
+    stored beside the policy that denies the connection: in the network's set, in Kubernetes, or in this host's policy
+    directory. `weave policy ls` lists it.
     """
     cluster = fetch_running_snapshot(npc_socket_path())
-    connections = _resolve_connection_arguments(
-        PolicyIndex(cluster), source, destination, port, namespace, may_query_router=True
+    policies, report = PolicyIndex(cluster), router_client().report()
+    source = _resolve_workload(report, policies, source)
+    if not names_service_port(cluster, destination, parse_port(port), namespace):
+        destination = _resolve_workload(report, policies, destination)
+    connections = _resolve_connection_arguments(policies, source, destination, port, namespace, may_query_router=True)
+    workloads, ranges = workloads_by_container(report), _list_container_ranges(report)
+    planned = dict.fromkeys(
+        step for connection in connections for step in plan_allow_policies(cluster, connection, workloads, ranges)
     )
-    planned = dict.fromkeys(step for connection in connections for step in plan_allow_policies(cluster, connection))
     if not planned:
         raise LocalError(
             "nothing was applied: no policy on this host denies the connection; if a policy file of another host "
@@ -148,6 +162,19 @@ def allow(source: str, destination: str, port: str, namespace: str) -> None:
         )
     for origin, allowing in planned:
         apply_allow_policy(allowing, origin)
+
+
+def _resolve_workload(report: Report, policies: PolicyIndex, argument: str) -> str:
+    """Return a pod of the workload that the web UI shows under a name; any other argument unchanged."""
+    members = (row for row, member in endpoints_with_workloads(report) if member.workload_name == argument)
+    address = next((address for row in members for address in endpoint_ips(row)), None)
+    return argument if address is None else _address_to_pod_name(policies, address)
+
+
+def _list_container_ranges(report: Report) -> list[IPNetwork]:
+    """Return the IP ranges of the local cluster and of the joined clusters."""
+    local = (ring["Range"] for ring in (report["IPAM"], report["IPAM6"]) if ring)
+    return [*map(ip_network, (*local, *(text for row in report.get("Clusters", ()) for text in row["Ranges"])))]
 
 
 def _refuse_secondary_network_ips(source: str, destination: str) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from weave.api.monitoring.flows import MAX_SINCE_S, FlowReport, FlowsReport
+from weave.api.monitoring.workloads import workloads_by_container
 from weave.api.text.flows import describe_incomplete_flows
 from weave.cli.common import router_client
 from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
@@ -30,6 +31,7 @@ class CollectedFlowHistory:
     """By container ID: for how long its workload has been recorded."""
     missing_hosts: Mapping[str, str]
     """The hosts whose flows are not complete, and why."""
+    workload_by_container: Mapping[str, str] = frozendict()
 
 
 def read_flow_history(since: str) -> CollectedFlowHistory:
@@ -45,8 +47,9 @@ def read_flow_history(since: str) -> CollectedFlowHistory:
         gaps.append(f"{left_out} recorded flows did not fit into the responses; choose a shorter --since")
     elif warning := describe_incomplete_flows(flows_report["Flows"]):
         gaps.append(warning)
+    workloads = workloads_by_container(router_client().report())
     return CollectedFlowHistory(
-        flows_report["Flows"], owners, gaps, flows_report.get("Watched", {}), flows_report["Missing"]
+        flows_report["Flows"], owners, gaps, flows_report.get("Watched", {}), flows_report["Missing"], workloads
     )
 
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import click
 
-from weave.api.monitoring.flows import FlowEndpointReport, matches_endpoint, quota_owner_of_flow
+from weave.api.monitoring.flows import FlowEndpointReport, matches_endpoint, quota_owner_of_flow, workload_or_address
 from weave.api.monitoring.workloads import compose_workload_of
 from weave.cli.common import print_json
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
@@ -33,7 +33,7 @@ def print_suggested_labels(
     as_json: bool,
 ) -> None:
     """Print the labels of the workloads that `selector` selects; raise `LocalError` if a workload can have none."""
-    workloads = group_containers_by_workload(record.flows)
+    workloads = group_containers_by_workload(record.flows, record.workload_by_container)
     if selector:
         workloads = _select_workloads(
             workloads, selector, _find_running_containers(cluster, record, selector, namespace)
@@ -74,10 +74,11 @@ def _find_history_gaps(
     cluster: ClusterSnapshot, record: CollectedFlowHistory, workloads: Mapping[str, list[FlowEndpointReport]]
 ) -> dict[str, str]:
     """Return why the flows of a workload are incomplete. A label from such flows would deny wanted connections."""
+    incomplete = {quota_owner_of_flow(flow) for flow in record.flows if "Incomplete" in flow}
     gaps = {
-        quota_owner_of_flow(flow): "it has more flows than weave records; write the label, or pass a shorter --since"
-        for flow in record.flows
-        if "Incomplete" in flow
+        workload: "it has more flows than weave records; write the label, or pass a shorter --since"
+        for workload, containers in workloads.items()
+        if not incomplete.isdisjoint(map(workload_or_address, containers))
     }
     placements = [(compose_workload_of(pod.labels), pod.node or "") for pod in cluster.pods.values()]
     placements += [(workload, end["NickName"]) for workload, containers in workloads.items() for end in containers]
@@ -102,5 +103,6 @@ def _select_workloads(
     return {
         workload: containers
         for workload, containers in workloads.items()
-        if any(endpoint["ContainerID"] in running or matches_endpoint(selector, endpoint) for endpoint in containers)
+        if workload == selector
+        or any(endpoint["ContainerID"] in running or matches_endpoint(selector, endpoint) for endpoint in containers)
     }

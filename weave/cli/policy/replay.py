@@ -140,7 +140,13 @@ def suggest(
     flows = select_flows_to_allow(record.flows, expand_services_to_backends(allow), denied)
     unwanted = [flow for flow in select_flows_to_allow(record.flows) if matches_client_or_server(flow, denied)]
     suggestion = suggested(
-        cluster, flows, record.container_by_ip, resolve_to_selector_or_ip(word), namespace, unwanted=unwanted
+        cluster,
+        flows,
+        record.container_by_ip,
+        resolve_to_selector_or_ip(word),
+        namespace,
+        unwanted=unwanted,
+        workload_by_container=record.workload_by_container,
     )
     if suggestion.unresolved_flows:
         warn(

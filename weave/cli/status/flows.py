@@ -12,7 +12,7 @@ from weave.api.monitoring.workloads import (
     group_flows_by_workload,
     is_query_to_weave_dns,
     name_flow_containers,
-    workloads_by_address,
+    workloads_by_container,
 )
 from weave.api.text.completion import endpoint_names, is_known_endpoint
 from weave.api.text.flows import render_flows
@@ -109,7 +109,7 @@ def _render_by_container(flows_report: FlowsReport) -> str:
 
 def _render_by_workload(flows_report: FlowsReport) -> str:
     """Render flows with one row for each pair of workloads, port and verdict."""
-    grouped = group_flows_by_workload(flows_report, workloads_by_address(router_client().report()))
+    grouped = group_flows_by_workload(flows_report, workloads_by_container(router_client().report()))
     if len(grouped["Flows"]) == len(flows_report["Flows"]):
         return render_flows(grouped)
     count = len(flows_report["Flows"])

@@ -18,7 +18,15 @@ from weave.npc.policy.evaluation.matching import (
     pod_to_endpoint,
     resolve_named_port,
 )
-from weave.npc.policy.model import NamedPort, NamespacedName, Pod, PolicyService, PolicyServicePort, Protocol
+from weave.npc.policy.model import (
+    ClusterSnapshot,
+    NamedPort,
+    NamespacedName,
+    Pod,
+    PolicyService,
+    PolicyServicePort,
+    Protocol,
+)
 from weave.npc.policy.parsing.objects import DEFAULT_NAMESPACE
 
 DEFAULT_PORT = (Protocol.TCP, 80)
@@ -94,6 +102,13 @@ def find_endpoint_or_service(
     if slash:
         raise UnknownEndpointError(f"there is no pod {query}; `weave policy table` lists the pods")
     return _resolve_ip_or_domain(policies, query, namespace)
+
+
+def names_service_port(cluster: ClusterSnapshot, query: str, port: PortQuery, namespace: str) -> bool:
+    """Return whether `[NAMESPACE/]NAME` is a Kubernetes Service that has this port."""
+    place, slash, name = query.rpartition("/")
+    service = cluster.services.get(NamespacedName(place if slash else namespace, name))
+    return service is not None and any(port == (row.protocol, row.port) for row in service.ports)
 
 
 def _find_container(policies: PolicyIndex, key: NamespacedName) -> Pod | None:

@@ -7,7 +7,8 @@ it matches nothing in an allow rule and everything in a deny rule.
 Semantics: `networking.k8s.io/v1` NetworkPolicy, and ClusterNetworkPolicy of `policy.networking.k8s.io/v1alpha2`.
 """
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
@@ -570,3 +571,12 @@ class ClusterSnapshot:
     """The services at the addresses of `addresses_by_domain`."""
     local_networks: LocalNetworks | None = None
     """None on Kubernetes, and until the router has reported these networks and the IPs of all hosts."""
+
+
+_ALLOW_POLICY_NAME = re.compile(r"-(in|e)gress-[0-9]+-[0-9a-f]{8}\Z")
+
+
+def select_isolating_policies(policies: Iterable[NetworkPolicy]) -> list[NetworkPolicy]:
+    """Return the policies to blame for a denial. Those of `weave policy allow` only add to a pod that is isolated."""
+    selecting = list(policies)
+    return [policy for policy in selecting if not _ALLOW_POLICY_NAME.search(policy.name)] or selecting

@@ -32,6 +32,7 @@ from weave.npc.policy.model import (
     Requirement,
     Selector,
     Tier,
+    select_isolating_policies,
 )
 from weave.npc.policy.parsing.label_policies import omit_remote_label_policies
 from weave.npc.policy.selectors import selector_matches
@@ -499,7 +500,7 @@ def _default_deny_rules(
     These rules are inlined in that chain, because each additional chain makes nftables updates slower (see
     `_compile_last_origin`).
     """
-    policy_names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in policies)
+    policy_names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in select_isolating_policies(policies))
     tag, rules, reason = build_deny_rules(direction, family, policy_names)
     structure.denial_reasons[tag] = reason
     return rules

@@ -115,7 +115,7 @@ function selectionDetails(key, report) {
     kind === "vip" && vipFacts(report.Outside.find((vip) => vip.Address === name)),
     kind === "service" && (service ? serviceFacts(service) : hint("This service no longer exists.")),
     listSection("Connections", summaries, (row) => [
-      pairLink(row.from, row.to),
+      pairLink(row),
       row.first.denied && badge("bad", "Denied"),
       traffic(row),
     ]) || section("Connections", hint("None in the last 5 minutes.")),
@@ -222,47 +222,63 @@ function pairDetails(client, server) {
   const [isClient, isServer] = [belongsTo(client), belongsTo(server)];
   const rows = connections().filter(({ from, to }) => isClient(from) && isServer(to));
   const summaries = inOrder(summarise(rows, () => ""));
+  const chosen = (summaries.find(({ first }) => first.port === param("port")) ?? summaries[0])?.first;
   // The example is chosen by name, so that the commands do not change with each update.
-  const candidates = rows.filter(
-    (row) => row.port === summaries[0]?.first.port && row.denied === summaries[0].first.denied,
+  const candidates = rows.filter((row) => row.port === chosen?.port && row.policy === chosen.policy);
+  const [example] = byName(
+    candidates,
+    ({ from, to }) => `${!(from.container && to.container)} ${from.name} ${to.name}`,
   );
-  const [example] = byName(candidates, ({ from, to }) => `${from.name} ${to.name}`);
   if (!example) return hint("No connections in the last 5 minutes.");
+  const describePort = (/** @type {Summary} */ row) => [
+    h("span", {}, verdict(row.first)),
+    traffic(row),
+    row.first.port !== example.port && h("a", { href: href({ port: row.first.port }) }, `Select ${row.first.port}`),
+  ];
   return [
-    listSection("Ports", summaries, (row) => [h("span", {}, verdict(row.first)), traffic(row)]),
+    listSection("Ports", summaries, describePort),
     example.from.container &&
       example.to.container &&
-      checkSection(`${client} ${server}`, example.from, example.to, example.port),
+      checkSection(`${client} ${server} ${example.port}`, example.from, example.to, example.port),
     commandsSection(example),
   ];
 }
 
-/** Return the commands that explain, allow or deny a connection. They contain IPs, because names could be shell code. @param {Connection} connection */
-function commandsSection({ from, to, clientIP, serverIP, port, portNumber, denied, policy }) {
-  const isContainer = (/** @type {End} */ end) => end.key.startsWith("container:");
+/** @param {End} end */
+function isContainer(end) {
+  return end.key.startsWith("container:");
+}
+
+/** @param {End} end */
+function isRemoved(end) {
+  return isContainer(end) && !end.container;
+}
+
+/** Return the commands that explain, allow or deny a connection. They contain IPs or plain names, because other names could be shell code. @param {Connection} connection */
+function commandsSection(connection) {
+  const { from, to, clientIP, serverIP, port, portNumber, denied, policy } = connection;
   const ends = `${clientIP} ${serverIP} ${port}`;
   // Clients choose the path of an HTTP request, so a path is included only if it is safe in a shell.
   const request = / \((?:in|e)gress\):( [A-Z]+ [\w/.~-]+)$/.exec(policy)?.[1] ?? "";
   const isClientsPolicy = denied ? policy.includes(" (egress)") : !isContainer(to);
+  const [owner, other] = isClientsPolicy ? [from, to] : [to, from];
   const [subject, peer] = isClientsPolicy ? [clientIP, serverIP] : [serverIP, clientIP];
-  const explain = [
-    hint(`Explain ${from.name} → ${to.name}:`),
-    command(denied ? `weave policy trace ${ends}${request}` : `weave check ${ends}`),
-  ];
+  const removed = [from, to].find(isRemoved);
+  const explain = removed
+    ? hint(`${removed.name} no longer runs, and another container may get its IP.`)
+    : [
+        hint(`Explain ${from.name} → ${to.name}:`),
+        command(denied ? `weave policy trace ${ends}${request}` : `weave check ${ends}`),
+      ];
   // A policy for one connection opens a whole port, so it does not fit a denied HTTP request.
-  if (!isContainer(isClientsPolicy ? from : to) || !portNumber || policy.includes("gress): "))
-    return section("Commands", explain);
-  const owner = isClientsPolicy ? from : to;
+  if (!isContainer(owner) || !portNumber || policy.includes("gress): ")) return section("Commands", explain);
   if (denied && policy.includes("/label:")) {
-    const [other, label] = isClientsPolicy ? [to, "weave.egress"] : [from, "weave.allow"];
-    const advice = `To allow this connection, add ${other.name} and ${port} to the label ${label} of ${owner.name}.`;
-    return section("Commands", explain, hint(advice));
+    const label = isClientsPolicy ? "weave.egress" : "weave.allow";
+    return section("Commands", explain, labelAdvice(connection, label, owner, other, peer));
   }
+  if (removed) return section("Commands", explain);
   const change = denied
-    ? [
-        hint(`Allow this connection on ${port}, for all replicas of both ends. On ${owner.host}, run:`),
-        command(`weave policy allow ${ends}`),
-      ]
+    ? allowAdvice(connection, owner)
     : [
         hint(`Deny this connection, and limit ${owner.name} to its other recorded connections, in both directions:`),
         command(
@@ -270,4 +286,36 @@ function commandsSection({ from, to, clientIP, serverIP, port, portNumber, denie
         ),
       ];
   return section("Commands", explain, change);
+}
+
+/** Return the command that allows a connection. It names workloads, because their IPs may have other owners by then. @param {Connection} connection @param {End} owner */
+function allowAdvice({ from, to, clientIP, serverIP, port }, owner) {
+  const unlabelled = [from, to].find((end) => end.container && !end.container.IsSelectable);
+  if (unlabelled) {
+    const [, workload] = parseKey(unlabelled.group);
+    return hint(prose(`No policy can select only ${workload}. First give its containers the label \`app\`.`));
+  }
+  const argument = (/** @type {End} */ end, /** @type {string} */ address) =>
+    end.container && /^\w[\w./-]*$/.test(end.container.Workload) ? end.container.Workload : address;
+  return [
+    hint(`Allow this connection on ${port}, for all replicas of both ends. On ${owner.host}, run:`),
+    command(`weave policy allow ${argument(from, clientIP)} ${argument(to, serverIP)} ${port}`),
+  ];
+}
+
+/** Return the entry that a policy label needs. @param {Connection} connection @param {string} label @param {End} owner @param {End} other @param {string} address */
+function labelAdvice({ protocol, portNumber }, label, owner, other, address) {
+  const [[, subject], [, workload]] = [parseKey(owner.group), parseKey(other.group)];
+  if (isContainer(other) && !other.isCompose) {
+    return hint(
+      `The label ${label} of ${subject} can name only Compose services and fixed IPs. `,
+      `Run ${workload} with Compose, or replace the label with a policy file.`,
+    );
+  }
+  const ip = address.includes(":") ? `[${address}]` : address;
+  const entry = `${other.isCompose ? workload : ip}:${portNumber}${protocol === "tcp" ? "" : `/${protocol}`}`;
+  return [
+    hint(`To allow this connection, add a comma and this entry to the label ${label} of ${subject}:`),
+    command(entry),
+  ];
 }

@@ -15,7 +15,7 @@ const [MIN_COLUMN_GAP, MAX_COLUMN_GAP] = [34, 130];
 const MARGIN = 28;
 const U_TURN = 20;
 /** A small map grows. A map that is too wide shrinks, but only while its text stays legible; a wider map scrolls. */
-const [MIN_ZOOM, MAX_ZOOM] = [0.6, 1.5];
+const [MIN_ZOOM, SCROLLING_ZOOM, MAX_ZOOM] = [0.7, 0.85, 1.5];
 /** A map is small if it needs less than this share of the available width. */
 const SMALL_SHARE = 0.8;
 const SWEEPS = 12;
@@ -190,7 +190,8 @@ export function fit(layout, frame) {
   const isSmall = arrangedWidth < SMALL_SHARE * frame.width;
   const width = isSmall ? Math.max(arrangedWidth, extentOf(layout).width) : arrangedWidth;
   const zoomForHeight = Math.max(1, frame.height / height); // a tall map scrolls with the page
-  const zoom = Math.max(MIN_ZOOM, Math.min(MAX_ZOOM, zoomForHeight, (frame.width - 1) / width));
+  const fitting = Math.min(MAX_ZOOM, zoomForHeight, (frame.width - 1) / width);
+  const zoom = fitting < MIN_ZOOM ? SCROLLING_ZOOM : fitting;
   const margin = (/** @type {number} */ space, /** @type {number} */ size) =>
     Math.max(0, Math.floor((space / zoom - size) / 2));
   return { zoom, left: margin(frame.width, width), top: margin(frame.height, height) };

@@ -48,7 +48,7 @@ function draw() {
     VIEWS.map((each) => h("a", { href: viewHref(each.name), "aria-current": each === view && "page" }, each.title)),
   );
   panel.hidden = !(report && param("select")); // first, because the map fits the remaining width
-  const selected = panel.hidden ? "" : `${param("select")} ${param("to")}`;
+  const selected = panel.hidden ? "" : `${param("select")} ${param("to")} ${param("port")}`;
   if (selected !== selection) discardCheck();
   render(byId("view"), report && h("div", { key: view.name }, view.draw(report)));
   render(panel, report && !panel.hidden && detailsPanel(report));
@@ -117,7 +117,8 @@ function connect() {
 
 byId("login").onsubmit = (event) => {
   event.preventDefault();
-  sessionStorage.setItem("token", /** @type {HTMLInputElement} */ (byId("token")).value.trim());
+  const text = /** @type {HTMLInputElement} */ (byId("token")).value.trim();
+  sessionStorage.setItem("token", /[#&]token=([^&\s]+)/.exec(text)?.[1] ?? text);
   connect();
 };
 search.oninput = () => navigate({ q: search.value, page: "" });

@@ -123,8 +123,8 @@ function drawing(graph, placed) {
     ];
     // A service or an external IP is not a client, so its edges open its own details.
     const target = /^(service|vip):/.test(edge.from)
-      ? { select: edge.from, to: "" }
-      : { select: edge.from, to: edge.to };
+      ? { select: edge.from, to: "", port: "" }
+      : { select: edge.from, to: edge.to, port: edge.port.split(" ")[0] ?? "" };
     return h(
       "g",
       { key: edge.key, class: classes.filter(Boolean).join(" "), onclick: () => location.assign(href(target)) },

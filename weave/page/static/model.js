@@ -40,7 +40,8 @@ function index(report) {
     const address = container.Addresses[0] ?? "";
     const key = `container:${address || container.ID}`;
     const group = `workload:${container.Workload}`;
-    const end = { key, group, name: container.Title, address, host: container.Host, container };
+    const isCompose = container.IsCompose;
+    const end = { key, group, isCompose, name: container.Title, address, host: container.Host, container };
     for (const each of container.Addresses) data.addresses.set(each, end);
     if (!data.workloads.get(group)?.push(end)) data.workloads.set(group, [end]);
     return end;
@@ -73,18 +74,17 @@ export function connectionsAndProbes() {
   if (joined) return joined;
   joined = [];
   for (const pair of data.flows?.Pairs ?? []) {
-    const [clientIP, serverIP, protocol, portNumber, count, bytes, secondsAgo, denied, policy, recordedBy, isProbe] =
-      pair;
-    const from = endOf(clientIP, true);
-    const to = endOf(serverIP, false);
+    const [client, server, protocol, portNumber, count, bytes, secondsAgo, denied, policy, recordedBy, isProbe] = pair;
+    const from = endOf(client, true);
+    const to = endOf(server, false);
     const port = portNumber ? `${protocol}/${portNumber}` : protocol;
     // An end is unknown only until the next report arrives.
     if (from && to)
       joined.push({
         from,
         to,
-        clientIP,
-        serverIP,
+        clientIP: addressOf(client),
+        serverIP: addressOf(server),
         protocol,
         portNumber,
         port,
@@ -100,14 +100,21 @@ export function connectionsAndProbes() {
   return joined;
 }
 
-/** @param {string} address @param {boolean} isClient @returns {End | undefined} */
-function endOf(address, isClient) {
-  const listed = data.addresses.get(address);
-  const end = listed ? undefined : data.flows?.Ends?.[address];
-  if (!end) return listed ?? formerAddresses.get(address);
+/** Return the IP in the reference to an end, which is IP#ID for a former owner of that IP. @param {string} reference */
+function addressOf(reference) {
+  return reference.split("#")[0] ?? "";
+}
+
+/** @param {string} reference @param {boolean} isClient @returns {End | undefined} */
+function endOf(reference, isClient) {
+  const listed = data.addresses.get(reference);
+  const end = listed ? undefined : data.flows?.Ends?.[reference];
+  if (!end) return listed ?? formerAddresses.get(reference);
+  const address = addressOf(reference);
   const common = { name: end.Name, address, host: end.NickName };
   if (end.ContainerID === "weave:expose") return { key: `host:${end.Name}`, group: HOSTS, ...common };
-  if (end.ContainerID) return { key: `container:${address}`, group: `workload:${end.Workload}`, ...common };
+  if (end.ContainerID)
+    return { key: `container:${reference}`, group: `workload:${end.Workload}`, isCompose: end.IsCompose, ...common };
   return { key: `${isClient ? "client" : "server"}:${address}`, group: isClient ? CLIENTS : SERVERS, ...common };
 }
 
@@ -167,7 +174,7 @@ export function searchedConnections(onlyDenied, all = connections()) {
 }
 
 /**
- * Merge the connections that have the same ends, port and verdict.
+ * Merge the connections that have the same ends, port and verdict. A denial names the policies of its last attempt.
  * @param {Connection[]} rows @param {(end: End) => string} keyOf
  */
 export function summarise(rows, keyOf) {
@@ -175,8 +182,10 @@ export function summarise(rows, keyOf) {
   const merged = new Map();
   for (const row of rows) {
     const [from, to] = [keyOf(row.from), keyOf(row.to)];
-    const key = `${from} ${to} ${row.port} ${row.policy}`;
+    const request = row.policy.split("gress): ")[1] ?? "";
+    const key = `${from} ${to} ${row.port} ${row.denied} ${request}`;
     const summary = merged.get(key) ?? { from, to, first: row, count: 0, bytes: null };
+    if (row.policy !== summary.first.policy && row.secondsAgo < summary.first.secondsAgo) summary.first = row;
     summary.count += row.count;
     if (row.bytes !== null) summary.bytes = (summary.bytes ?? 0) + row.bytes;
     merged.set(key, summary);
@@ -197,12 +206,14 @@ export function hostState(host) {
   if (host.State === "no path") return ["bad", "No data path"];
   if (host.State !== "unreachable")
     return data.report?.Drained.includes(host.Name) ? ["warn", "Drained"] : ["ok", "Up"];
+  if (data.report?.WithoutRouter.includes(host.Name)) return ["bad", "Router down"];
   return data.report?.Unreachable.includes(host.Name) ? ["bad", "Down"] : ["quiet", "Removed"];
 }
 
 /** @param {End} end */
 export function isOnDownHost(end) {
-  return data.report?.Unreachable.includes(end.host) ?? false;
+  const { Unreachable = [], WithoutRouter = [] } = data.report ?? {};
+  return Unreachable.includes(end.host) && !WithoutRouter.includes(end.host);
 }
 
 /** @param {Service} service @returns {[Tone, string]} */

@@ -56,12 +56,16 @@ export function overviewView(report) {
 
 /** @param {Summary[]} denials */
 function deniedSection(denials) {
-  const item = (/** @type {Summary} */ { from, to, first, count }) =>
+  const item = (/** @type {Summary} */ denial) =>
     h(
       "li",
       {},
-      h("p", { class: "cause" }, badge("bad", "Denied"), " ", pairLink(from, to), ` on ${first.port}`),
-      hint(`${plural(count, "attempt")}, denied by ${first.policy ? `policy ${first.policy}` : "network policy"}`),
+      h("p", { class: "cause" }, badge("bad", "Denied"), " ", pairLink(denial), ` on ${denial.first.port}`),
+      hint(
+        plural(denial.count, "attempt"),
+        ", denied by ",
+        denial.first.policy ? `policy ${denial.first.policy}` : "network policy",
+      ),
     );
   const shown = byName(denials, ({ from, to, first }) => `${from} ${to} ${first.port}`).slice(0, MAX_DENIALS);
   const all = h("a", { href: viewHref("connections", { denied: "1" }) }, "Show all denied connections");

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { plural } from "./format.js";
-import { data } from "./model.js";
+import { data, isOnDownHost, parseKey } from "./model.js";
 import { redraw } from "./route.js";
 import { query } from "./router.js";
 import { badge, finding, hint, prose, rootCauses, section } from "./widgets.js";
@@ -19,13 +19,17 @@ let check = {
 };
 let typed = "";
 
-/** Return the containers and services that a check can use. */
+/** Return the containers, services and workloads that a check can use. One reachable container stands for a workload. */
 function candidates() {
   const services = (data.report?.Services ?? []).map(({ Name, Addresses }) => ({
     name: Name,
     address: Addresses[0] ?? "",
   }));
-  return [...data.containers, ...services];
+  const workloads = [...data.workloads].map(([key, members]) => ({
+    name: parseKey(key)[1],
+    address: (members.find((end) => !isOnDownHost(end)) ?? members[0])?.address ?? "",
+  }));
+  return [...data.containers, ...services, ...workloads];
 }
 
 /** Return the IP for a name. The router accepts only IPs. @param {string} text */
@@ -94,8 +98,8 @@ export function checkSection(selection, client, server, port) {
   };
   const input = { autocomplete: "off", spellcheck: "false", autocapitalize: "off", oninput };
   const end = { ...input, required: true, list: "ends" };
-  const suggestions = candidates()
-    .filter(({ name }) => name.toLowerCase().includes(typed))
+  const suggestions = [...new Set(candidates().map(({ name }) => name))]
+    .filter((name) => name.toLowerCase().includes(typed))
     .slice(0, MAX_SUGGESTIONS);
   const form = h(
     "form",
@@ -116,7 +120,7 @@ export function checkSection(selection, client, server, port) {
     h(
       "datalist",
       { id: "ends" },
-      suggestions.map(({ name }) => h("option", { value: name })),
+      suggestions.map((name) => h("option", { value: name })),
     ),
   );
   const idle = hint(prose("Sends a few probes, like `weave check`, and changes nothing."));
@@ -130,27 +134,29 @@ export function checkSection(selection, client, server, port) {
 /** @param {CheckReport} report */
 function result({ Verdict, Findings = [], Paths = [], Error: error = "" }) {
   if (!Verdict) return h("p", { class: "cause" }, badge("warn", "Not checked"), " ", prose(error));
+  const isDenied = (/** @type {string} */ flow) =>
+    Findings.some(({ Code, Cause }) => Code?.startsWith("policy-denies") && Cause.startsWith(`${flow}:`));
   const probes = Paths.flatMap(({ Trace, Packets }) => {
     // Policies and firewalls often block ping, so its result matters only if no port was probed.
     const ports = Packets.filter((each) => each.Flow !== "icmp");
-    return (ports.length ? ports : Packets).map((each) => hops(Trace.To.Address, each));
+    return (ports.length ? ports : Packets).map((each) => hops(Trace.To.Address, each, isDenied(each.Flow)));
   });
   const isUntested = Verdict.State === "doubt" && !Paths.some(({ Packets }) => Packets.some((each) => each.Sent));
   const outcome = isUntested ? badge("warn", "Not checked") : badge(...OUTCOMES[Verdict.State]);
   return [
     h("p", { class: "cause" }, outcome, " ", prose(withNames(Verdict.Text))),
-    probes,
     Findings.length > 0 &&
       h(
         "ul",
         { class: "findings" },
         rootCauses(Findings).map((found) => finding({ ...found, Seen: withNames(found.Seen) })),
       ),
+    probes,
   ];
 }
 
-/** List the interfaces on the path, and mark where probes or replies were lost. @param {string} address @param {Probes} probes */
-function hops(address, { Flow, Sent, Answered, Hops, Verdict }) {
+/** List the interfaces on the path, and mark where probes or replies were lost. @param {string} address @param {Probes} probes @param {boolean} isDenied */
+function hops(address, { Flow, Sent, Answered, Hops, Verdict }, isDenied) {
   const isLost = Answered < Sent && Verdict.State !== "ok"; // a UDP server need not reply
   const firstWithoutProbes = Hops.findIndex((hop) => !hop.There);
   const lastWithoutReplies = Hops.findLastIndex((hop) => !hop.Back);
@@ -164,7 +170,9 @@ function hops(address, { Flow, Sent, Answered, Hops, Verdict }) {
   );
   const stop = (/** @type {number} */ index, /** @type {string} */ text) =>
     items.splice(index, 0, h("li", { class: "bad" }, h("b", {}, text)));
-  if (isLost && firstWithoutProbes >= 0) stop(firstWithoutProbes, "The probes stopped here");
+  if (isLost && isDenied)
+    stop(firstWithoutProbes < 0 ? Hops.length : firstWithoutProbes, "Network policy dropped the probes");
+  else if (isLost && firstWithoutProbes >= 0) stop(firstWithoutProbes, "The probes stopped here");
   else if (isLost && lastWithoutReplies >= 0) {
     stop(
       lastWithoutReplies + 1,
@@ -174,7 +182,7 @@ function hops(address, { Flow, Sent, Answered, Hops, Verdict }) {
   const server = data.addresses.get(address)?.name ?? address;
   return [
     hint(`${Flow} to ${server}: ${Answered} of ${Sent} probes answered`),
-    hint(prose(withNames(Verdict.Cause ?? Verdict.Text))),
+    !isDenied && hint(prose(withNames(Verdict.Cause ?? Verdict.Text))),
     h("ol", { class: "hops" }, items),
   ];
 }

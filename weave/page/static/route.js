@@ -18,6 +18,7 @@ export function unfolded() {
 /** Return a link to the current page with some parameters changed. @param {Record<string, string | string[]>} changes */
 export function href(changes) {
   const changed = new URLSearchParams(params);
+  if ("to" in changes) changed.delete("port"); // the port belongs to the selected connection
   for (const [name, value] of Object.entries(changes)) {
     changed.delete(name);
     for (const item of [value].flat()) if (item) changed.append(name, item);

@@ -13,7 +13,9 @@ class Refused extends Error {
 /** @param {string} path @param {string} method @param {AbortSignal} signal */
 async function request(path, method, signal) {
   const token = sessionStorage.getItem("token");
-  const headers = { "X-Weave-UI": "1", ...(token ? { Authorization: `Bearer ${token}` } : {}) };
+  // A header cannot have every character, and fetch would report that as a failed connection.
+  const credentials = token?.replace(/[^!-~]/g, "?");
+  const headers = { "X-Weave-UI": "1", ...(credentials ? { Authorization: `Bearer ${credentials}` } : {}) };
   const response = await fetch(path, { method, headers, signal });
   if (response.ok) return response;
   const body = await response.json().catch(() => ({})); // a proxy's error page is not JSON

@@ -122,10 +122,10 @@ function probeVerdict({ policy }) {
 }
 
 export function connectionsView() {
-  const details = (/** @type {Connection} */ { from, to }) =>
+  const details = (/** @type {Connection} */ { from, to, port }) =>
     h(
       "a",
-      { href: href({ select: from.key, to: to.key }), "aria-label": `Details of ${from.name} to ${to.name}` },
+      { href: href({ select: from.key, to: to.key, port }), "aria-label": `Details of ${from.name} to ${to.name}` },
       "Details",
     );
   /** @type {Column<Connection>[]} */

@@ -21,6 +21,9 @@ interface Container {
   Project: string;
   Network: string;
   Labels: Record<string, string>;
+  IsCompose: boolean;
+  /** Whether labels identify the workload, so that a policy can select it. */
+  IsSelectable: boolean;
 }
 
 interface Service {
@@ -75,6 +78,8 @@ interface RouterReport {
   HostGeneration: number;
   Hosts: Host[];
   Unreachable: string[];
+  /** The hosts of `Unreachable` whose containers still get traffic. */
+  WithoutRouter: string[];
   /** The Unix time at which the router lost each host. */
   DownSince: Record<string, number>;
   Drained: string[];
@@ -93,6 +98,7 @@ interface FlowEnd {
   NickName: string;
   ContainerID: string;
   Workload: string;
+  IsCompose: boolean;
 }
 
 type Pair = [
@@ -165,6 +171,8 @@ interface End {
   address: string;
   host: string;
   container?: Container;
+  /** Whether a policy label can name the workload. */
+  isCompose?: boolean;
   /** The names and IPs of the services that have the container as a backend, for the search. */
   services?: string;
   /** The container's DNS names, with the domain. */
@@ -258,6 +266,8 @@ interface Layout {
   arrangedSize?: Size;
   /** Whether the boxes form one column, as on a phone. */
   isStacked: boolean;
+  /** In a stacked layout, the position of the vertical line of each edge. */
+  trackLefts?: Map<string, number>;
   slots: Map<string, Slot>;
 }
 

@@ -24,9 +24,9 @@ export function link(key, text = nameOf(key)) {
   return h("a", { href: href({ select: key, to: "" }) }, text);
 }
 
-/** Return a link to the details of the connections between two ends. @param {string} from @param {string} to */
-export function pairLink(from, to) {
-  return h("a", { href: href({ select: from, to }) }, `${nameOf(from)} → ${nameOf(to)}`);
+/** Return a link to the connections between two ends on one port. @param {Summary} summary */
+export function pairLink({ from, to, first }) {
+  return h("a", { href: href({ select: from, to, port: first.port }) }, `${nameOf(from)} → ${nameOf(to)}`);
 }
 
 /** @param {string} title @param {Content[]} content */

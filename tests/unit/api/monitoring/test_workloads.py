@@ -7,7 +7,7 @@ from weave.api.monitoring.workloads import (
     group_flows_by_workload,
     identify_workload,
     name_flow_containers,
-    workloads_by_address,
+    workloads_by_container,
 )
 from weave.model.containers.labels import NAMESPACE, POD_NAME, POD_NAMESPACE
 
@@ -39,7 +39,7 @@ def test_denied_and_allowed_flows_are_merged_separately():
     web, db = net.add("web", 3), net.add("db", 1)
     net.connect(web[:2], db, 5432, 100)
     net.connect(web[2:], db, 5432, policy="default/db (ingress)")
-    flows = group_flows_by_workload(net.flows.reply, workloads_by_address(net.the_report))["Flows"]
+    flows = group_flows_by_workload(net.flows.reply, workloads_by_container(net.the_report))["Flows"]
     assert [
         (flow["From"]["Name"], flow["To"]["Name"], flow["Connections"], flow["Bytes"], flow["Verdict"])
         for flow in flows
@@ -53,7 +53,7 @@ def test_hosts_are_one_group():
         for name in net.host_addresses
     ]
     net.connect(net.add("web", 2), hosts, 53)
-    [flow] = group_flows_by_workload(net.flows.reply, workloads_by_address(net.the_report))["Flows"]
+    [flow] = group_flows_by_workload(net.flows.reply, workloads_by_container(net.the_report))["Flows"]
     assert (flow["From"]["Name"], flow["To"]["Name"]) == ("web (2) on 2 hosts", "hosts (2)")
 
 

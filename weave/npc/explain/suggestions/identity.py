@@ -1,37 +1,28 @@
-"""Find the labels that distinguish a workload's pods from all other pods in their namespace. No I/O.
+"""Find the selector for the pods of a workload. No I/O.
 
-Pods belong to one workload if their labels are equal, ignoring labels that change with each version or replica. A
-selector uses as few labels as possible, and prefers well-known ones such as `app`. A Compose service is one workload,
-which is selected by its project and service.
+`weave.api.monitoring.workloads` defines which containers are one workload. A selector uses as few labels as possible,
+prefers well-known ones such as `app`, and ignores those that change with each version or replica.
+
+A policy can only select by labels. If none distinguish a workload, the selector covers all pods with the same labels.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from weave.api.monitoring.workloads import identify_workload, select_workload_labels
 from weave.model.containers.labels import (
-    COMPOSE_PROJECT,
-    COMPOSE_SERVICE,
-    compose_service_of,
+    IDENTITY_LABELS,
+    POD_NAME,
+    POD_NAMESPACE,
     is_label_key,
     is_label_value,
+    pod_key_of,
 )
 from weave.model.containers.policy_labels import POLICY_LABELS
 from weave.npc.policy.model import ClusterSnapshot, Labels, NamespacedName, Operator, Pod, Requirement, Selector
 from weave.npc.policy.parsing.fields import MAX_LABEL_VALUE_CHARACTERS
-from weave.npc.policy.selectors import make_selector, matches_requirement, select_by_labels
+from weave.npc.policy.selectors import make_selector, matches_requirement, selector_matches
 
-PREFERRED = (
-    COMPOSE_SERVICE,
-    "app.kubernetes.io/name",
-    "app",
-    "k8s-app",
-    "name",
-    "app.kubernetes.io/instance",
-    "app.kubernetes.io/component",
-    "component",
-    "tier",
-    "role",
-)
 CHANGING = frozenset(
     {
         "pod-template-hash",
@@ -47,9 +38,6 @@ CHANGING = frozenset(
     }
 )
 CHANGING_PREFIXES = ("batch.kubernetes.io/", "io.cilium.", "io.kubernetes.", "org.opencontainers.", "weave.local/")
-_LabelSet = frozenset[tuple[str, str]]
-_Identity = tuple[str, _LabelSet]
-"""The namespace of a workload, and the labels that its pods share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +49,10 @@ class Workload:
     """The selector matches these pods and no other pod in the namespace."""
     pods: tuple[NamespacedName, ...]
     """The pods, sorted."""
+    names: tuple[str, ...] = ()
+    """The workloads of these pods, as the web UI names them. There are several if no label distinguishes them."""
+    is_exact: bool = False
+    """The selector matches all pods of one workload, and labels identify that workload."""
 
     @property
     def has_label(self) -> bool:
@@ -71,7 +63,7 @@ class Workload:
     def display_name(self) -> str:
         """Return the workload's display name: the value of a label in its selector, or else its first pod's name.
 
-        `PREFERRED` determines which label is used.
+        `IDENTITY_LABELS` determines which label is used.
         """
         named = {
             requirement.key: requirement
@@ -84,43 +76,62 @@ class Workload:
 class WorkloadIndex:
     """Finds the workload of a pod."""
 
-    def __init__(self, cluster: ClusterSnapshot) -> None:
-        pods = {key: pod for key, pod in cluster.pods.items() if not pod.host_network}
+    def __init__(self, cluster: ClusterSnapshot, workload_by_container: Mapping[str, str] = frozendict()) -> None:
+        """`workload_by_container` comes from the router's report, which also has the DNS names of containers."""
+        self._pods = {key: pod for key, pod in cluster.pods.items() if not pod.host_network}
         self._unselectable_label_keys = {
             key
-            for pod in pods.values()
+            for pod in self._pods.values()
             for key, value in pod.labels.items()
             if not is_label_value(value, MAX_LABEL_VALUE_CHARACTERS)
         }
         """The label keys that have a value which is valid on a container but too long for a selector."""
-        self._pods_by_identity: dict[_Identity, list[NamespacedName]] = {}
-        self._label_sets_by_namespace: dict[str, set[_LabelSet]] = {}
-        for key, pod in pods.items():
-            self._pods_by_identity.setdefault(self._identify(pod), []).append(key)
-            for namespace in pod.namespaces:
-                label_sets = self._label_sets_by_namespace.setdefault(namespace, set())
-                label_sets.add(frozenset(self._stable_labels(pod).items()))
-        self._workload_cache: dict[_Identity, Workload] = {}
+        self._labels = {key: self._stable_labels(pod) for key, pod in self._pods.items()}
+        self._label_sets = {key: frozenset(labels.items()) for key, labels in self._labels.items()}
+        self._names = {
+            key: workload_by_container.get(pod.container_id) or _name_workload(pod) for key, pod in self._pods.items()
+        }
+        self._keys_by_namespace: dict[str, list[NamespacedName]] = {}
+        for key in sorted(self._pods, key=str):
+            for namespace in self._pods[key].namespaces:
+                self._keys_by_namespace.setdefault(namespace, []).append(key)
+        self._workload_by_pod: dict[NamespacedName, Workload] = {}
 
     def workload_of(self, pod: Pod) -> Workload:
         """Return the workload of a pod that does not use the host network."""
-        identity = self._identify(pod)
-        if identity not in self._workload_cache:
-            pods = tuple(sorted(self._pods_by_identity[identity], key=str))
-            self._workload_cache[identity] = Workload(pod.namespace, self._choose_selector(*identity), pods)
-        return self._workload_cache[identity]
+        key = NamespacedName(pod.namespace, pod.name)
+        if key not in self._workload_by_pod:
+            workload = self._select_workload(key) or self._select_equal_labels(key)
+            self._workload_by_pod |= dict.fromkeys(workload.pods, workload)
+        return self._workload_by_pod[key]
 
-    def _identify(self, pod: Pod) -> _Identity:
-        labels = self._stable_labels(pod)
-        if compose_service_of(labels) is not None:
-            labels = {key: labels[key] for key in (COMPOSE_PROJECT, COMPOSE_SERVICE)}
-        return pod.namespace, frozenset(labels.items())
+    def _select_workload(self, key: NamespacedName) -> Workload | None:
+        """Return the pod's workload; None if no selector matches exactly its pods."""
+        members = [other for other in self._list_neighbours(key) if self._names[other] == self._names[key]]
+        pod, others = self._pods[key], self._list_other_labels(key.namespace, members)
+        own = [self._labels[member] for member in members]
+        required = select_workload_labels(self._labels[key]) if pod.container_id else {}
+        selector = _minimal_selector(own, others, required)
+        if any(selector_matches(selector, labels) for labels in others):
+            return None
+        is_pod = not pod.container_id or pod_key_of(pod.labels) is not None
+        has_label = any(requirement.operator is Operator.IN for requirement in selector.requirements)
+        is_exact = has_label and (is_pod or bool(required))
+        return Workload(key.namespace, selector, tuple(members), (self._names[key],), is_exact)
 
-    def _choose_selector(self, namespace: str, own: _LabelSet) -> Selector:
-        labels = dict(own)
-        if compose_service_of(labels) is not None:
-            return select_by_labels(labels)
-        return _minimal_selector(labels, [dict(other) for other in self._label_sets_by_namespace[namespace] - {own}])
+    def _select_equal_labels(self, key: NamespacedName) -> Workload:
+        members = [other for other in self._list_neighbours(key) if self._labels[other] == self._labels[key]]
+        selector = _minimal_selector([self._labels[key]], self._list_other_labels(key.namespace, members), {})
+        return Workload(
+            key.namespace, selector, tuple(members), tuple(sorted({*map(self._names.__getitem__, members)}))
+        )
+
+    def _list_neighbours(self, key: NamespacedName) -> list[NamespacedName]:
+        return [other for other in self._keys_by_namespace[key.namespace] if other.namespace == key.namespace]
+
+    def _list_other_labels(self, namespace: str, members: Collection[NamespacedName]) -> list[Labels]:
+        others = set(self._keys_by_namespace[namespace]).difference(members)
+        return [*map(dict, {self._label_sets[key] for key in others})]
 
     def _stable_labels(self, pod: Pod) -> Labels:
         """Return the labels that identify a pod for as long as its workload exists."""
@@ -131,24 +142,36 @@ class WorkloadIndex:
         }
 
 
+def _name_workload(pod: Pod) -> str:
+    labels = {POD_NAMESPACE: pod.namespace, POD_NAME: pod.name} if not pod.container_id else {}
+    return identify_workload(pod.container_id, [pod.name], {**pod.labels, **labels}).workload_name
+
+
 def _is_stable_label(key: str) -> bool:
     return key not in CHANGING and not key.startswith(CHANGING_PREFIXES) and is_label_key(key)
 
 
-def _minimal_selector(labels: Labels, others: Sequence[Labels]) -> Selector:
-    """Return a short selector that matches `labels` but does not match any label set in `others`."""
-    chosen: list[Requirement] = []
+def _minimal_selector(own: Sequence[Labels], others: Sequence[Labels], required: Labels) -> Selector:
+    """Return a short selector that matches all label sets in `own`, and as few as possible in `others`.
+
+    The selector has the `required` labels, and then needs no other label that its pods have.
+    """
+    common = {key: value for key, value in own[0].items() if all(labels.get(key) == value for labels in own)}
+    candidates = {key: common[key] for key in required if key in common} or common
     present = [
-        Requirement(key, Operator.IN, frozenset({labels[key]})) for key in sorted(labels, key=_label_preference_key)
+        Requirement(key, Operator.IN, frozenset({candidates[key]}))
+        for key in sorted(candidates, key=_label_preference_key)
     ]
-    missing = sorted({key for other in others for key in other if key not in labels}, key=_label_preference_key)
+    missing = sorted(set[str]().union(*others).difference(*own), key=_label_preference_key)
+    chosen: list[Requirement] = []
     for requirement in (*present, *(Requirement(key, Operator.DOES_NOT_EXIST) for key in missing)):
         left = [other for other in others if matches_requirement(requirement, other)]
-        if len(left) < len(others) or (not chosen and requirement.operator is Operator.IN):
+        is_first_label = not chosen and requirement.operator is Operator.IN
+        if len(left) < len(others) or is_first_label or requirement.key in required:
             chosen.append(requirement)
             others = left
     return make_selector(chosen)
 
 
 def _label_preference_key(key: str) -> tuple[int, str]:
-    return PREFERRED.index(key) if key in PREFERRED else len(PREFERRED), key
+    return IDENTITY_LABELS.index(key) if key in IDENTITY_LABELS else len(IDENTITY_LABELS), key

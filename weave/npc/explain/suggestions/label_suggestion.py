@@ -14,14 +14,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from weave.api.monitoring.flows import (
-    FlowEndpointReport,
-    FlowReport,
-    add_dns_names,
-    list_flow_containers,
-    workload_or_address,
-)
-from weave.api.monitoring.workloads import compose_workload_of
+from weave.api.monitoring.flows import FlowEndpointReport, FlowReport, add_dns_names, list_flow_containers
+from weave.api.monitoring.workloads import compose_workload_of, workload_of_flow_endpoint
 from weave.api.text.formatting import abbreviate_list, format_age
 from weave.model.addresses import IPAddress, parse_address
 from weave.model.containers.labels import is_label_value
@@ -83,12 +77,14 @@ class SuggestedLabel:
     """The IPs that may have more names than a flow lists."""
 
 
-def group_containers_by_workload(flows: Iterable[FlowReport]) -> dict[str, list[FlowEndpointReport]]:
+def group_containers_by_workload(
+    flows: Iterable[FlowReport], workload_by_container: Mapping[str, str]
+) -> dict[str, list[FlowEndpointReport]]:
     """Return the containers in these flows by workload. Labels do not apply to hosts, or to pods (`NAMESPACE/POD`)."""
     workloads = defaultdict(list)
     for container, endpoint in list_flow_containers(flows).items():
         if container != HOST and ("Workload" in endpoint or "/" not in endpoint["Name"]):
-            workloads[workload_or_address(endpoint)].append(endpoint)
+            workloads[workload_of_flow_endpoint(endpoint, workload_by_container)].append(endpoint)
     return dict(sorted(workloads.items()))
 
 

@@ -121,6 +121,7 @@ def suggest_policies(
     namespace: str = "",
     *,
     unwanted: Sequence[FlowReport] = (),
+    workload_by_container: Mapping[str, str] = frozendict(),
 ) -> PolicySuggestions:
     """Return a policy for each workload in these flows, or only for the workloads that `query` selects.
 
@@ -129,7 +130,7 @@ def suggest_policies(
     """
     policies = PolicyIndex(cluster)
     recorded = resolve_flows(policies, flows, owners)
-    workloads = WorkloadIndex(cluster)
+    workloads = WorkloadIndex(cluster, workload_by_container)
     traffic: _Traffic = {}
     labels = PolicyIndex(select_origins(cluster, [PolicyOrigin.LABEL]))
     for recorded_connection in recorded.connections:
@@ -224,7 +225,11 @@ def _aggregate_by_peer(
         protocol = recorded_connection.connection.protocol
         port = recorded_connection.connection.port
         assert protocol is not None
-        if flow["Verdict"] == "allowed" and not access.is_allowed(workload, direction, peer, protocol, port):
+        # A denied flow may be allowed, but not for the other workloads that have the same labels.
+        may_widen = flow["Verdict"] != "allowed" and all(
+            len(end.names) <= 1 for end in (workload, peer) if isinstance(end, Workload)
+        )
+        if not may_widen and not access.is_allowed(workload, direction, peer, protocol, port):
             restricted.append(flow)
             continue
         name = flow["To"]["Name"] if direction is Direction.EGRESS else flow["From"]["Name"]

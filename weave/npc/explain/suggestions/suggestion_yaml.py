@@ -123,7 +123,7 @@ def suggestion_yaml(suggestion: PolicySuggestions, since: str) -> str:
 def _yaml_document(policy: SuggestedPolicy, since: str) -> Iterator[str]:
     yield "---"
     yield f"# What {_abbreviate_names([str(key) for key in policy.workload.pods])} did in the last {since}."
-    if not policy.workload.has_label:
+    if not policy.workload.has_label or len(policy.workload.names) > 1:
         yield "# These pods have no distinguishing label, so they share this policy. Label them to separate them."
     yield from _yaml_lines(_manifest_header(policy))
     yield "spec:"

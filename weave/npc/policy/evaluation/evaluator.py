@@ -36,6 +36,7 @@ from weave.npc.policy.model import (
     PolicyRule,
     TierAction,
     TierRule,
+    select_isolating_policies,
 )
 from weave.npc.policy.requests import matches_l7_pattern
 
@@ -228,7 +229,7 @@ def _evaluate_network_policies(
                 return StageResult(
                     EvaluationStage.POLICY, StageVerdict.ACCEPT, (policy.display_name,), index, origin=policy.origin
                 )
-    names = tuple(policy.display_name for policy in selecting.network_policies)
+    names = tuple(policy.display_name for policy in select_isolating_policies(selecting.network_policies))
     verdict = StageVerdict.DENY if names else StageVerdict.NEXT
     return StageResult(EvaluationStage.POLICY, verdict, names, origin=selecting.origin)
 

@@ -167,4 +167,4 @@ def test_no_label_is_suggested_that_would_allow_nothing_for_its_length() -> None
 def test_servers_get_a_label_too_but_hosts_and_pods_do_not() -> None:
     servers = (SERVICES[0], end("10.32.1.1", "h1", "weave:expose"), end("10.32.1.2", "shop/db-0", "pod"), end(PUBLIC))
     flows = [flow(end("10.32.1.3", "job", "id of job"), server) for server in servers]
-    assert list(group_containers_by_workload(flows)) == ["job", "photos/db"]
+    assert list(group_containers_by_workload(flows, {})) == ["job", "photos/db"]
