@@ -257,6 +257,23 @@ def test_several_projects_answer_as_with_the_docker_provider_in_both_start_order
         lab.net.lab.client("h1").request_or_raise("DELETE", "sites", "proxy", query={"name": "old"})
 
 
+def test_an_option_that_traefik_2_lacks_closes_only_its_own_site(lab: DockerHosts) -> None:
+    docker, old = lab.docker["h1"], f"{TRAEFIKS[0]}:8082"
+    lab.net.lab.client("h1").request_or_raise("PUT", "sites", "proxy", body={"name": "old"})
+    try:
+        proxies.start_traefik(docker, "old", "", ("-p8082:80",), *proxies.WEAVE_PROVIDER, program=proxies.TRAEFIK_2)
+        for name, option in (("blog", "observability.accesslogs"), ("wiki", "priority")):
+            labels = {"rule": f"Host(`{name}.test`)", option: "1"}
+            prefixed = {f"traefik.http.routers.{name}.{key}": value for key, value in labels.items()}
+            start(docker, name, f"{name}/web", {"traefik.enable": "true", **prefixed}, "--expose=80")
+        expect(lab, old, "wiki.test", "wiki")
+        assert request(lab.net, old, "blog.test") != "blog"
+        assert "the proxy old is too old for the option" in str(sites(lab)["Findings"])
+    finally:
+        docker.call("rm", "-f", "old", "blog", "wiki")
+        lab.net.lab.client("h1").request_or_raise("DELETE", "sites", "proxy", query={"name": "old"})
+
+
 def test_a_new_container_on_another_host_is_served_by_both_kinds_of_proxy(lab: DockerHosts) -> None:
     start_photos(lab, "h3", "photos1")
     expect_within(lab.net, 3, "a new container", lambda: request(lab.net, EXTERNAL_IP, PHOTOS), "photos1")
@@ -662,7 +679,11 @@ def test_a_change_of_another_site_keeps_the_websockets_through_caddy(lab: Docker
 def test_a_device_on_the_lan_is_a_site(lab: DockerHosts, tmp_path: Path) -> None:
     (tmp_path / "index.html").write_text("nas")
     with Box(namespace(lab.net.lab.name, SWITCH)).running("busybox", "httpd", "-f", "-p", "5000", "-h", str(tmp_path)):
-        lab.net.weave("h1", "service", "add", "nas", "80:5000", f"--to={LAPTOP}", "--via=h3", "--site=nas.test")
+        add = ("service", "add", "nas", "80:5000", f"--to={LAPTOP}", "--via=h3", "--site=nas.test")
+        assert "--site-network" in lab.net.refused("h1", *add)
+        lab.net.weave("h1", *add, "--site-network=internal")
+        wait_for_state(lab, "via-nas", "isolated")
+        lab.net.weave("h1", *add, "--site-network=proxy")
         for server in (*TRAEFIKS, CADDY):
             expect(lab, server, "nas.test", "nas")
         expect_check(lab, "nas.test", "3 requests answered")

@@ -1,4 +1,4 @@
-"""The inventories of Docker and Podman find the namespace labels that come from an image."""
+"""weave finds the namespace labels that come from the image of a Docker or Podman container, and ignores them."""
 
 import json
 from base64 import b64encode
@@ -22,7 +22,9 @@ from weave.model.containers.labels import (
 from weave.runtimes.docker.client.engine import NoSuchObject
 from weave.runtimes.docker.containers import inventory
 from weave.runtimes.docker.containers.images import LabelOriginRecord
+from weave.runtimes.docker.driver.policy_labels import read_start_labels
 from weave.runtimes.podman.inventory import list_podman_containers
+from weave.runtimes.podman.labels import ContainerFinder
 
 CONTAINER, IMAGE = "c" * 64, "1" * 64
 BUILT = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "web"}
@@ -63,16 +65,22 @@ async def list_no_rules(_command: str) -> str:
     return ""
 
 
-async def test_docker(image: Labels | None, own: Labels, expected: object, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_docker(
+    image: Labels | None, own: Labels, expected: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(inventory, "run_iptables", list_no_rules)
     engine: Any = Engine(image, own)
     runtimes, cache = RuntimeInventory(), cache_of(engine)
-    inventory.DockerInventory(cache, runtimes, LabelOriginRecord(engine, cache, MemoryStore()), lambda: True, tuple)
+    origins = LabelOriginRecord(engine, cache, MemoryStore())
+    inventory.DockerInventory(cache, runtimes, origins, lambda: True, tuple)
     [container] = await runtimes.list_containers()
     assert container.inherited_namespace_keys == expected
+    [listed] = await cache.read()
+    started = await read_start_labels(engine, origins, listed, listed.labels)
+    assert listed.labels.keys() - started.keys() == set(expected if image is not None else ())
 
 
-def test_podman(image: Labels | None, own: Labels, expected: object, tmp_path: Path) -> None:
+def test_podman(image: Labels | None, own: Labels, expected: tuple[str, ...], tmp_path: Path) -> None:
     root = add_process(tmp_path, 7, "conmon", "-c", CONTAINER)
     (tmp_path / "self/ns/net").touch()
     (root.parent / "ns/net").symlink_to(tmp_path / "self/ns/net")
@@ -83,3 +91,5 @@ def test_podman(image: Labels | None, own: Labels, expected: object, tmp_path: P
         (directory / name).write_text(json.dumps({"config": {"Labels": image}}))
     [container] = list_podman_containers(tmp_path)
     assert container.inherited_namespace_keys == expected
+    found = ContainerFinder(tmp_path).find([CONTAINER])[CONTAINER]
+    assert container.labels.keys() - found.labels.keys() == set(expected if image is not None else ())

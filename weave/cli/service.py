@@ -11,6 +11,8 @@ from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, detect_terminal, print_json, router_client, with_output_options
 from weave.cli.containers.workloads import find_container_id, workload_to_selector
 from weave.cli.service_tables import render_service_tables
+from weave.cli.sites import fetch_sites
+from weave.errors import LocalError
 
 
 @click.group(cls=GroupWithSuggestions, epilog="Example: weave service add shop 80:8080 --of web --check http:/health")
@@ -40,6 +42,11 @@ def service() -> None:
     "--via", "via_hosts", multiple=True, metavar="NICKNAME,...", help="The hosts that forward to the targets of --to."
 )
 @click.option("--site", metavar="NAME", help="Let the proxies of `weave sites` serve the first TCP port of --to.")
+@click.option(
+    "--site-network",
+    metavar="NETWORK",
+    help="Only the proxies in this network serve --site. Required with several proxies.",
+)
 @click.option(
     "--check",
     metavar="CHECK",
@@ -95,6 +102,7 @@ def add(
     targets: Sequence[str],
     via_hosts: Sequence[str],
     site: str | None,
+    site_network: str | None,
     check: str | None,
     check_host: str | None,
     check_interval: str | None,
@@ -116,6 +124,8 @@ def add(
     For an existing service, the command replaces all settings: an omitted option returns to its default. The command
     lists each change on standard error.
     """
+    if site and not site_network and len(fetch_sites()["Proxies"]) > 1:
+        raise LocalError("there are several proxies; add --site-network with the network of those for --site")
     seconds = {
         "check_interval": parse_check_duration(check_interval, "--check-interval"),
         "check_timeout": parse_check_duration(check_timeout, "--check-timeout"),
@@ -126,6 +136,7 @@ def add(
         "to": list(targets),
         "via": list(via_hosts),
         "site": site,
+        "site_network": site_network,
         "publish": list(publish_hosts),
         "check": check,
         "check_host": check_host,

@@ -157,11 +157,3 @@ IPV6_CLIENTS_HIDDEN = Risk(
     "arrive through docker-proxy, because {reason}",
     remedy="publish the port only for IPv4, as 0.0.0.0:{port}:{target}; to keep IPv6, {fix}",
 )
-IPV6_FORWARDING_OPEN = Risk(
-    "ipv6-forwarding-open",
-    "router",
-    "weave has enabled IPv6 forwarding for Docker networks, and does not block IPv6 between the newer interface "
-    "{interface} and the host's other interfaces",
-    remedy="filter that traffic in the host's FORWARD chain; to end this warning, set net.ipv6.conf.all.forwarding=1 "
-    "at boot, with accept_ra=2 on an uplink that uses router advertisements",
-)

@@ -148,10 +148,9 @@ POLICY_MISSES_NAMESPACE = Risk(
 POLICY_NAMESPACE_FROM_IMAGE = Risk(
     "policy-namespace-from-image",
     "policy",
-    "the image of {container} has the label {label}, which puts the container in the namespace {namespace}, whose "
-    "policies may allow more than those of {intended}",
-    remedy="recreate the container with an empty label {label}; to keep the namespace, move the label from the image "
-    "to the container",
+    "the image of {container} has the label {label} for the namespace {namespace}; weave ignores an image's value "
+    "when a container starts, and applies the policies of {intended}",
+    remedy="remove the label {label} from the image; to keep the namespace, set the label on the container",
     basis=Basis.INFERRED,
 )
 POLICY_NOT_ENFORCED = Failure(

@@ -164,6 +164,8 @@ class ServiceSpec:
     """The host name under which the proxies of `weave sites` serve the first TCP port of `targets`."""
     publish_hosts: tuple[str, ...] = ()
     """The hosts on whose own addresses the ports are published, as sorted lower-case nicknames."""
+    site_network: str = ""
+    """The network whose proxies serve `site`."""
 
     def __post_init__(self) -> None:
         """Raise `LocalError` if the specification is invalid."""
@@ -191,6 +193,8 @@ class ServiceSpec:
             raise LocalError("--via needs the device to forward to; add --to ADDRESS")
         if self.targets and self.selector != forwarder_selector(self.name):
             raise LocalError("--to and --of both select the backends; remove one of the two options")
+        if self.site_network and not self.site:
+            raise LocalError("--site-network chooses the proxies of a site; add --site NAME")
         if self.site and not self.targets:
             raise LocalError("--site needs --to; give a container the label weave.site instead")
         if self.site and normalise_host_name(self.site) != self.site:
@@ -269,11 +273,12 @@ class ServiceReport(TypedDict):
     SecondsDown: float
     """How long no backend has been up, at most since this router started; 0 while a backend is up."""
     To: NotRequired[list[str]]
-    """The values of `--to`. This key and the next four are present only if their option is used."""
+    """The values of `--to`. This key and the next five are present only if their option is used."""
     Via: NotRequired[list[str]]
     ViaSubnets: NotRequired[list[str]]
     """The subnets of `--address`, for a service with `--via`."""
     Site: NotRequired[str]
+    SiteNetwork: NotRequired[str]
     Publish: NotRequired[list[str]]
     Published: NotRequired[list[PublishReport]]
     Owners: NotRequired[list[str]]
@@ -533,6 +538,7 @@ def non_default_service_options(service: ServiceReport) -> list[str]:
         "--to": ",".join(service.get("To", ())),
         "--via": ",".join(service.get("Via", ())),
         "--site": service.get("Site", ""),
+        "--site-network": service.get("SiteNetwork", ""),
         "--publish": ",".join(service.get("Publish", ())),
     }
     values = (

@@ -12,6 +12,8 @@ from weave.model.addresses import IPAddress, IPNetwork, ip_address, ip_network
 
 MAX_TARGETS = 8
 """The limit for the values of `--to`, and for the addresses to which one host forwards a service."""
+FORWARDER_PROJECT = "via"
+"""The project and the policy namespace of all forwarders."""
 FORWARDER_LABEL = "weave.local/forwarder"
 """The label of a forwarder. Its value is the name of the service."""
 FORWARDER_PREFIX = "via:"

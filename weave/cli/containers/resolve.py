@@ -3,7 +3,8 @@
 The argument is the path of a network namespace, a process (`pid:4711` or `4711`), a namespace of `ip netns`, a workload
 (`shop/web`), or the name or ID of a container. Docker and Podman are queried through their sockets. The containers of
 containerd, of nerdctl, and of a Podman without a socket are found in the runtime's state files. The router identifies a
-container by its full runtime ID, by its namespace name, or by `pid:4711`.
+container by its full runtime ID, by its namespace name, or by `pid:4711`. A container with a policy label
+always has its runtime ID.
 """
 
 import contextlib
@@ -15,10 +16,13 @@ import subprocess
 from typing import cast
 
 from weave.api.client import NotRunning, Unreachable, decode_json, exchange
+from weave.api.diagnosis.ignored_labels import close_misspelt_policy_labels
 from weave.api.http.http1 import HttpResponse, encode_request, request_path
 from weave.cli.containers.runtime_files import ResolvedContainer, find_container_in_state_files
 from weave.cli.containers.workloads import find_container_id
 from weave.errors import LocalError
+from weave.model.containers.policy_labels import has_policy_labels
+from weave.system.linux.procfs import list_pids, read_process_file
 
 NAMED_NAMESPACES = ("/run/netns", "/var/run/netns")
 RUNTIME_SOCKETS = {
@@ -32,6 +36,7 @@ PODMAN_STATE = "/run/libpod"
 """This directory exists if Podman was used since the machine started."""
 RUNTIME_TIMEOUT_S = 10.0
 _VERSION = re.compile(r"\b\d{1,3}\.\d{1,3}\b")
+_CONTAINER_ID = re.compile(rb"\b[0-9a-f]{64}\b")
 _PROCESS = re.compile(r"/proc/(\d+)/ns/net")
 _HOST_NAME = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?", re.IGNORECASE)
 """The pattern of a valid DNS label. A name with a dot would be in another domain."""
@@ -77,12 +82,38 @@ def _resolve_container(argument: str, stopped: list[str]) -> ResolvedContainer |
     if not os.path.exists(argument) and (owner_id := find_container_id(argument, is_local=True)):
         return _resolve_container(owner_id, stopped) or ResolvedContainer(owner_id, None)
     if "/" in argument:
-        return _container_from_netns_path(os.path.normpath(argument))
+        return _identify_owner(_container_from_netns_path(os.path.normpath(argument)), stopped)
     if process.isdecimal() and (argument.startswith("pid:") or os.path.exists(f"/proc/{process}")):
-        return _container_from_netns_path(f"/proc/{process}/ns/net")
+        return _identify_owner(_container_from_netns_path(f"/proc/{process}/ns/net"), stopped)
     for directory in NAMED_NAMESPACES:
         if os.path.exists(f"{directory}/{argument}"):
-            return _container_from_netns_path(f"{directory}/{argument}")
+            return _identify_owner(_container_from_netns_path(f"{directory}/{argument}"), stopped)
+    return _query_runtimes(argument, stopped)
+
+
+def _identify_owner(target: ResolvedContainer, stopped: list[str]) -> ResolvedContainer:
+    """Return the container in a network namespace if it has a policy label, which must apply however it is named."""
+    for container_id in _list_container_ids(target.netns or ""):
+        container = _query_runtimes(container_id, stopped)
+        if container is not None and has_policy_labels(close_misspelt_policy_labels(container.labels)):
+            return container
+    return target
+
+
+def _list_container_ids(netns: str) -> list[str]:
+    """Return the container IDs in the cgroups of a network namespace's processes, except those of this process."""
+    ids: set[bytes] = set()
+    with contextlib.suppress(OSError):  # the caller reports a missing namespace
+        wanted = os.stat(netns)
+        for pid in list_pids():
+            with contextlib.suppress(OSError):  # the process has exited
+                if os.path.samestat(os.stat(f"/proc/{pid}/ns/net"), wanted):
+                    ids.update(_CONTAINER_ID.findall(read_process_file(pid, "cgroup")))
+        ids.difference_update(_CONTAINER_ID.findall(read_process_file(os.getpid(), "cgroup")))
+    return sorted(map(bytes.decode, ids))
+
+
+def _query_runtimes(argument: str, stopped: list[str]) -> ResolvedContainer | None:
     for socket_path, runtime in _runtime_sockets().items():
         try:
             target = _inspect_container(socket_path, runtime, argument)
@@ -165,8 +196,8 @@ def _send_runtime_request(socket_path: str, runtime: str, api_path: str, version
     except Unreachable as exc:
         reason = "no permission" if isinstance(exc.__cause__, PermissionError) else str(exc.__cause__) or "no response"
         raise LocalError(
-            f"cannot query {runtime} at {socket_path} for {api_path}: {reason}; specify the "
-            "container as pid:NUMBER, or run this command as root"
+            f"cannot query {runtime} at {socket_path} for {api_path}: {reason}; check that the runtime responds, "
+            "and run this command as root"
         ) from exc
 
 

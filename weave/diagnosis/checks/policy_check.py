@@ -33,7 +33,7 @@ from weave.diagnosis.trace.endpoints import TraceEndpoint, named_endpoint_at
 from weave.diagnosis.trace.policy import NpcClient
 from weave.errors import WeaveError
 from weave.model.containers.foreign_interfaces import ForeignInterface
-from weave.model.containers.labels import DEFAULT_NAMESPACE, NAMESPACE, Labels, namespaces_of
+from weave.model.containers.labels import COMPOSE_PROJECT, DEFAULT_NAMESPACE, NAMESPACE, Labels, namespaces_of
 from weave.model.containers.policy_labels import ALLOW_LABEL, EGRESS_LABEL, read_policy_labels
 from weave.model.containers.runtime_containers import RuntimeContainer
 from weave.model.containers.withheld_labels import public_labels
@@ -165,16 +165,19 @@ class PolicyCoverageChecker:
         return list(pod_label_findings(host, pod, delayed))
 
     async def _check_image_namespace(self, host: str, container: RuntimeContainer) -> list[Finding]:
-        """Report an image that takes its container out of a namespace, or that changes its policies with a project."""
+        """Report an image's namespace label, which is ignored unless the container started under an earlier release."""
         inherited = container.inherited_namespace_keys
         actual = namespaces_of(container.labels)
         intended = namespaces_of({key: value for key, value in container.labels.items() if key not in inherited})
         if actual == intended:
             return []
-        attached = next((row.labels for row in self._list_attachments() if row.container == container.container_id), {})
-        if attached.keys().isdisjoint(inherited) or namespaces_of(attached) != actual:
-            return []  # `weave attach` does not read the runtime's labels
-        if set(intended) <= set(actual) and not await self._can_project_loosen_policy(attached):
+        row = next((row for row in self._list_attachments() if row.container == container.container_id), None)
+        if row is None:
+            return []
+        if row.labels.keys().isdisjoint(inherited) or namespaces_of(row.labels) != actual:
+            if row.network is None or inherited[0] == COMPOSE_PROJECT:
+                return []  # `weave attach` does not read the runtime's labels, and Compose labels each image
+        elif set(intended) <= set(actual) and not await self._can_project_loosen_policy(row.labels):
             return []
         return [
             codes.POLICY_NAMESPACE_FROM_IMAGE.finding(

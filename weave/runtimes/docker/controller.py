@@ -210,6 +210,7 @@ def build_docker_integration(
         hairpin=hairpin,
         connectivity=connectivity,
         policy_labels=PolicyLabelRecord(store, is_outdated=is_state_outdated),
+        label_origins=label_origins,
         gateways=gateways,
     )
     reserved_subnets = partial(list_reserved_subnets, networks.subnet_allocator.ipam_ranges, settings.resolv_conf)

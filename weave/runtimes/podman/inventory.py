@@ -34,31 +34,36 @@ def list_podman_containers(proc: Path = PROC) -> list[RuntimeContainer]:
             labels_for_policy_selectors(container.labels),
             container.networking,
             pod_labels=container.pod_labels and labels_for_policy_selectors(container.pod_labels),
-            inherited_namespace_keys=_find_inherited_keys(container, proc),
+            inherited_namespace_keys=find_inherited_keys(container, proc),
         )
         for container_id, container in sorted(containers.items())
         if container.networking.netns_owner not in pods
     ]
 
 
-def _find_inherited_keys(container: PodmanContainer, proc: Path) -> tuple[str, ...]:
-    """Return the keys of the namespace labels that come from the image of a container, or of a pod's container."""
+def find_inherited_keys(container: PodmanContainer, proc: Path, *, is_certain: bool = False) -> tuple[str, ...]:
+    """Return the keys of the namespace labels that come from the image of a container, or of a pod's container.
+
+    An unreadable image may have all labels of the container. They count unless the result must be certain.
+    """
     if not container.is_pod:
-        return _compare_with_image(container.labels, container.creation, proc)
+        return _compare_with_image(container.labels, container.creation, proc, is_certain=is_certain)
     keys = (
         key
         for member in container.members
-        for key in _compare_with_image(member.labels, member.creation, proc)
+        for key in _compare_with_image(member.labels, member.creation, proc, is_certain=is_certain)
         if key not in (container.pod_labels or {}) and member.labels[key] == container.labels.get(key)
     )
     return tuple(dict.fromkeys(keys))
 
 
-def _compare_with_image(labels: Labels, creation: ContainerCreation, proc: Path) -> tuple[str, ...]:
+def _compare_with_image(
+    labels: Labels, creation: ContainerCreation, proc: Path, *, is_certain: bool
+) -> tuple[str, ...]:
     is_from_compose = creation.has_own_compose_labels
     if not creation.image_id or not list_namespace_keys(labels, is_from_compose=is_from_compose):
         return ()
-    image_labels = labels  # an unreadable image may have all labels of the container
+    image_labels = {} if is_certain else labels
     with suppress(OSError, ValueError, TypeError, AttributeError, RecursionError):
         if path := find_image_config(creation.image_id, proc):
             config = json.loads(read_file(path, MAX_CONFIG_BYTES)).get("config") or {}

@@ -7,7 +7,7 @@ and while the container is a pod, which other containers can join. Unknown label
 
 import logging
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import trio
@@ -28,6 +28,7 @@ from weave.model.containers.runtime_containers import ContainerDetails, Health
 from weave.model.containers.withheld_labels import check_container_labels
 from weave.runtimes.podman.database import PodmanContainer, read_containers
 from weave.runtimes.podman.identity import is_podman_attachment
+from weave.runtimes.podman.inventory import find_inherited_keys
 from weave.runtimes.podman.processes import find_databases
 from weave.system.linux.procfs import PROC
 from weave.system.reconciler import Reconciler
@@ -71,12 +72,19 @@ class ContainerFinder:
             except EnvironmentFailure as exc:
                 reason = str(exc)
                 continue
-            results |= {container_id: _check_label_limits(containers[container_id]) for container_id in containers}
+            results |= {
+                key: _check_label_limits(self._omit_inherited(container)) for key, container in containers.items()
+            }
             self._last_reads |= {pod: (path, signature) for pod, container in containers.items() if container.is_pod}
             missing -= containers.keys()
             if not missing:
                 break
         return results | dict.fromkeys(missing, UnusableLabels(reason))
+
+    def _omit_inherited(self, container: PodmanContainer) -> PodmanContainer:
+        """Return a container without the labels by which its image would choose its policy namespace."""
+        inherited = find_inherited_keys(container, self._proc_directory, is_certain=True)
+        return replace(container, labels={key: text for key, text in container.labels.items() if key not in inherited})
 
     def find_changed_pods(self, container_ids: Collection[str]) -> dict[str, PodmanContainer | UnusableLabels]:
         """Return those of these pods whose database has changed, and forget all other pods."""

@@ -8,7 +8,7 @@
                     "hp": preferred VIP owners, "hx": excluded VIP owners,
                     "f": the `Placement`,
                     "t": targets outside the network, "tv": the hosts that forward to them, "ts": their site,
-                    "ph": the hosts that publish the ports,
+                    "tn": the network of that site, "ph": the hosts that publish the ports,
                     "l": the workloads whose labels declare the service, "la": the container whose label has set it}
                     or {"v": version} for a tombstone
 `backends`   key    the name of the service
@@ -147,6 +147,8 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
             }
         if spec.targets:
             body |= {"t": [*spec.targets], "tv": [*spec.via_hosts], "ts": spec.site}
+        if spec.site_network:
+            body["tn"] = spec.site_network
         if spec.publish_hosts:
             body["ph"] = [*spec.publish_hosts]
         if service.owners:
@@ -189,6 +191,7 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
         targets=parse_targets(texts("t", "the target", MAX_TARGETS)),
         via_hosts=parse_nicknames(texts("tv", "the --via host", MAX_NAMED_HOSTS), "--via"),
         site=expect_str(body.get("ts", ""), "a site"),
+        site_network=expect_str(body.get("tn", ""), "the network of a site"),
         publish_hosts=parse_nicknames(texts("ph", "the --publish host", MAX_NAMED_HOSTS), "--publish"),
     )
     return Service(

@@ -79,6 +79,8 @@ def _add_optional_keys(report: ServiceReport, service: Service) -> None:
         report["ViaSubnets"] = service.fixed_via_subnets
     if spec.site:
         report["Site"] = spec.site
+    if spec.site_network:
+        report["SiteNetwork"] = spec.site_network
     if spec.publish_hosts:
         report["Publish"] = [*spec.publish_hosts]
     if service.owners:

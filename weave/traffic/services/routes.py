@@ -74,6 +74,7 @@ _SERVICE_FIELDS = (
     ArgumentSpec("to", ArgumentType.TEXTS, "The addresses or DNS names of external backends.", ("192.168.1.20",)),
     ArgumentSpec("via", ArgumentType.TEXTS, "The hosts that forward to the external backends.", ("home1",)),
     ArgumentSpec("site", ArgumentType.TEXT, "The site that proxies serve from the external backends.", "nas.example"),
+    ArgumentSpec("site_network", ArgumentType.TEXT, "The network whose proxies serve the site.", "proxy"),
     ArgumentSpec("publish", ArgumentType.TEXTS, "The hosts that publish the ports on their own addresses.", ("vps",)),
     ArgumentSpec("outside", ArgumentType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
 )
@@ -118,6 +119,7 @@ async def _add_service(commands: ServiceCommands, call: ApiCall) -> ApiReply:
         targets=targets,
         via_hosts=parse_nicknames(call.list_argument("via"), "--via"),
         site=(call.text_argument("site") or "").lower().removesuffix("."),
+        site_network=call.text_argument("site_network") or "",
         publish_hosts=parse_nicknames(call.list_argument("publish"), "--publish"),
     )
     service = await commands.add(spec, parse_address_requests(call.list_argument("addresses")))

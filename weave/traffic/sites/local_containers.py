@@ -7,11 +7,13 @@ from weave.api.monitoring.workloads import identify_workload
 from weave.api.traffic.services import ONE_OFF_LABEL
 from weave.api.traffic.sites import (
     ENABLE_LABEL,
+    NETWORK_LABEL,
     SITE_LABEL,
     BackendState,
     has_ignored_traefik_labels,
     is_traefik_enabled,
 )
+from weave.api.traffic.via import FORWARDER_LABEL
 from weave.model.addresses import IPAddress, IPInterface, parse_ip_interface
 from weave.model.containers.labels import compose_service_of, is_label_value
 from weave.model.containers.runtime_containers import ContainerDetails, Health, HeldContainer, Unready
@@ -83,6 +85,10 @@ def retain_held_containers(
 
 def _build_entry(details: ContainerDetails, addresses: tuple[tuple[IPInterface, str], ...]) -> SiteContainer:
     name = details.name[:MAX_NAME]
+    if FORWARDER_LABEL in details.labels:  # no runtime names its networks
+        addresses = tuple(
+            (ip, network or details.labels.get(NETWORK_LABEL, "")[:MAX_NAME]) for ip, network in addresses
+        )
     compose = compose_service_of(details.labels) if details.has_own_compose_labels else None
     if compose is None or not all(map(is_label_value, compose)):
         compose = identify_workload(details.container_id, [name], {}).workload_name, ""

@@ -11,7 +11,7 @@ from functools import partial
 
 import trio
 
-from weave.api.traffic.sites import SITE_LABEL
+from weave.api.traffic.sites import NETWORK_LABEL, SITE_LABEL
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.ips.addresses import AddressManager
@@ -170,7 +170,7 @@ class ViaController:
         return ContainerDetails(
             container_id=forwarder.container,
             name=forwarder.hostname,
-            labels={**forwarder.labels, SITE_LABEL: f"{spec.site} {port}"},
+            labels={**forwarder.labels, SITE_LABEL: f"{spec.site} {port}", NETWORK_LABEL: spec.site_network},
             has_own_compose_labels=True,
             health=_HEALTH_BY_STATE.get(state, Health.STARTING),
         )

@@ -15,6 +15,7 @@ from weave.api.traffic.services import ServiceSpec
 from weave.api.traffic.via import (
     FORWARDER_LABEL,
     FORWARDER_PREFIX,
+    FORWARDER_PROJECT,
     MAX_TARGETS,
     find_forbidden_kind,
     target_address,
@@ -27,8 +28,6 @@ from weave.traffic.services.gossip import MAX_ADDRESSES, Placement, Service
 
 MAX_FORWARDERS = 64
 """The limit for one host. Each forwarder is a network namespace and a process, and any peer can define a service."""
-PROJECT = "via"
-"""The project and the policy namespace of all forwarders."""
 MAX_DNS_LABEL_CHARACTERS = 63
 MAX_LISTED_NETWORKS = 10
 
@@ -80,13 +79,18 @@ class Forwarder:
     @property
     def hostname(self) -> str:
         """Return the DNS name that `weave flows` and `weave check` show."""
-        return f"{PROJECT}-{self.spec.name}"[:MAX_DNS_LABEL_CHARACTERS].rstrip("-")
+        return f"{FORWARDER_PROJECT}-{self.spec.name}"[:MAX_DNS_LABEL_CHARACTERS].rstrip("-")
 
     @property
     def labels(self) -> dict[str, str]:
         """Return the labels by which the service selects the forwarder, and policies know it as `via/SERVICE`."""
         name = self.spec.name
-        return {FORWARDER_LABEL: name, NAMESPACE: PROJECT, COMPOSE_PROJECT: PROJECT, COMPOSE_SERVICE: name}
+        return {
+            FORWARDER_LABEL: name,
+            NAMESPACE: FORWARDER_PROJECT,
+            COMPOSE_PROJECT: FORWARDER_PROJECT,
+            COMPOSE_SERVICE: name,
+        }
 
 
 @dataclass(frozen=True, slots=True)

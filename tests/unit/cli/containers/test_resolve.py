@@ -265,3 +265,17 @@ def test_names_of_running_containers_are_known(machine: Path, monkeypatch: pytes
 def test_a_runtime_that_cannot_list_its_containers_is_left_out(machine: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with runtime(docker(machine, monkeypatch), 500, {"message": "down"}):
         assert list_container_and_netns_names() == ["blue", "odd.name", "odd_name"]
+
+
+@pytest.mark.parametrize(("labels", "owner_id"), [({"weave.allow": "web"}, ID), ({"app": "db"}, f"pid:{ME}")])
+def test_a_process_stands_for_its_container_if_that_has_a_policy_label(
+    machine: Path, monkeypatch: pytest.MonkeyPatch, labels: dict[str, str], owner_id: str
+) -> None:
+    path = machine / "docker.sock"
+    monkeypatch.setattr(resolve, "RUNTIME_SOCKETS", {str(path): "Docker"})
+    monkeypatch.setattr(resolve, "list_pids", lambda: [os.getppid()])
+    cgroups = {os.getppid(): f"0::/system.slice/docker-{ID}.scope".encode(), ME: b"0::/"}
+    monkeypatch.setattr(resolve, "read_process_file", lambda pid, _name: cgroups[pid])
+    description = {"Id": ID, "Name": "/db", "State": {"Running": True, "Pid": ME}, "Config": {"Labels": labels}}
+    with runtime(path, 200, description):
+        assert resolve_running_container(f"pid:{ME}").owner_id == owner_id

@@ -187,6 +187,9 @@ async def test_check_reports_a_namespace_that_an_image_has_chosen(
             client, ComponentRegistry(), inventory, lambda: attachments, tuple, list_no_ports
         )
         assert await checker.check(parse_status(report())) == []  # attached without the labels
+        attachments[0] = replace(attachments[0], labels=own, network="docker:shop")
+        ignored = await checker.check(parse_status(report()))
+        assert bool(ignored) is (is_reported and COMPOSE_PROJECT not in inherited)
         attachments[0] = replace(attachments[0], labels=labels)
         findings = await checker.check(parse_status(report()))
     assert bool(findings) is is_reported

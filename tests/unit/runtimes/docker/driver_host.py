@@ -19,6 +19,7 @@ from weave.runtimes.docker.connectivity.controller import ConnectivityController
 from weave.runtimes.docker.connectivity.ipv6 import Ipv6Controller
 from weave.runtimes.docker.connectivity.records import ConnectivityRecords
 from weave.runtimes.docker.containers.cache import ContainerCache
+from weave.runtimes.docker.containers.images import LabelOriginRecord
 from weave.runtimes.docker.dns.names import DockerDnsController
 from weave.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.runtimes.docker.driver.ipam import DockerIpamDriver
@@ -139,6 +140,7 @@ def made(
         hairpin=HairpinRule(is_enabled=False),
         connectivity=connectivity_of(home, daemon, networks),
         policy_labels=PolicyLabelRecord(home.store),
+        label_origins=LabelOriginRecord(engine, cache, home.store),
         gateways=lambda: [home.address_manager.bridge_ip] if is_gateway and home.address_manager.bridge_ip else [],
     )
 

@@ -94,6 +94,18 @@ async def test_an_address_that_no_container_takes_is_freed(autojump_clock: MockC
             },
             "cannot share its subnet",
         ),
+        *(
+            (
+                "NetworkDriver.CreateNetwork",
+                {
+                    "NetworkID": "n",
+                    "IPv4Data": [{"AddressSpace": "weave", "Pool": POOL}],
+                    "Options": {"com.docker.network.generic": {f"com.docker.network.bridge.{key}": value}},
+                },
+                "cannot enforce the option",
+            )
+            for key, value in (("inhibit_ipv4", "true"), ("gateway_mode_ipv4", "routed"))
+        ),
         ("NetworkDriver.CreateEndpoint", {"Options": {"com.docker.network.endpoint.ifname": "a/b"}}, "not a valid"),
         ("NetworkDriver.CreateNetwork", {}, "has no NetworkID"),
         ("NetworkDriver.CreateEndpoint", {"Interface": {"Address": "172.19.0.2/16"}}, "--ipam-driver weave"),

@@ -7,13 +7,16 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from store.memory import MemoryStore
 from tests.unit.controllers.host import fake_host
+from tests.unit.runtimes.docker.cached import cache_of
 from tests.unit.runtimes.docker.driver_host import ENDPOINT, POOL, FakeEngine, call, made
 from weave.errors import EnvironmentFailure
 from weave.model.containers.labels import LABELS_UNKNOWN, Labels
 from weave.model.containers.policy_labels import read_policy_labels
 from weave.runtimes.docker.client.engine import JoiningContainer
-from weave.runtimes.docker.driver.policy_labels import inherit_policy_labels
+from weave.runtimes.docker.containers.images import LabelOriginRecord
+from weave.runtimes.docker.driver.policy_labels import read_start_labels
 from weave.system.reconciler import BURST_DEBOUNCE_S
 
 INIT = {
@@ -52,6 +55,12 @@ class ComposeEngine(FakeEngine):
         return await super().call(method, *segments, **options)
 
 
+async def start(engine: Any) -> Labels:
+    joining = await engine.find_container_by_endpoint("network", "endpoint")
+    origins = LabelOriginRecord(engine, cache_of(engine), MemoryStore())
+    return await read_start_labels(engine, origins, joining, joining.labels)
+
+
 @pytest.mark.parametrize(
     ("labels", "others", "inherited"),
     [
@@ -77,7 +86,7 @@ async def test_only_an_init_container_inherits_and_only_the_policy_labels(
     labels: dict[str, str], others: list[dict[str, object]], inherited: dict[str, str]
 ) -> None:
     engine: Any = ComposeEngine(*others, labels=labels)
-    assert await inherit_policy_labels(engine, "c0ffee", labels) == labels | inherited
+    assert await start(engine) == labels | inherited
 
 
 @pytest.mark.parametrize(("image_labels", "expected"), [(OPEN, POLICY), (None, OPEN)])
@@ -85,7 +94,7 @@ async def test_the_label_of_the_service_replaces_only_that_of_the_image(
     image_labels: Labels | None, expected: Labels
 ) -> None:
     engine: Any = ComposeEngine(entry("agent", REPLICA | POLICY), labels=INIT | OPEN, image_labels=image_labels)
-    assert read_policy_labels(await inherit_policy_labels(engine, "c0ffee", INIT | OPEN)) == expected
+    assert read_policy_labels(await start(engine)) == expected
 
 
 @pytest.mark.parametrize("is_late", [False, True])

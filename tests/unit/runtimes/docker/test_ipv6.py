@@ -8,12 +8,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.unit.codes.assertions import assert_replayed
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from tests.unit.runtimes.docker.connectivity_inputs import DUAL_STACK, MAC, port
 from weave.api.control import ContainerAttachment
-from weave.api.diagnosis.severity import WARNING
 from weave.errors import EnvironmentFailure
 from weave.hooks import AsyncHook
 from weave.net.host import sysctl
@@ -83,7 +81,7 @@ async def test_the_unused_gateway_of_a_previous_router_is_removed() -> None:
         assert not home.exposure.snat_gateway_subnets
 
 
-async def test_a_later_interface_is_reported(
+async def test_a_later_interface_is_blocked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "ipv6/conf/all").mkdir(parents=True)
@@ -94,9 +92,10 @@ async def test_a_later_interface_is_reported(
     monkeypatch.setattr(forwarding, "list_ipv6_interfaces", lambda: frozenset(interfaces))
     host = forwarding.Ipv6Forwarding(tmp_path / "weave.sock", "weave", AsyncHook())
     await host.enable()
-    assert not host.list_warnings()
+    assert host.unforwarded_interfaces == {"eth0"}
     interfaces.add("wg0")
+    await host.reconciler.reconcile_now()
     for _ in range(2):
         await host.release()
     assert caplog.text.count("IPv6 forwarding stays on") == 1
-    assert_replayed("ipv6-forwarding-open", WARNING, host.list_warnings())
+    assert host.unforwarded_interfaces == {"eth0", "wg0"}

@@ -5,6 +5,7 @@ The test routes requests through the rendered configuration as Traefik does, and
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from ipaddress import ip_interface, ip_network
 from itertools import product
 from random import Random
 from typing import Any
@@ -13,7 +14,8 @@ import pytest
 
 from tests.unit.traffic.sites.builders import ME, OTHER, config_of, member, table_of
 from tests.unit.traffic.sites.traefik_model import ENTRY_POINTS, Request, expand, matches, route, select_by_priority
-from weave.api.traffic.sites import BackendState
+from weave.api.traffic.sites import BackendState, ProxyType
+from weave.traffic.sites.proxies.documents import render_traefik
 from weave.traffic.sites.state import Member
 
 RULES = {
@@ -165,3 +167,18 @@ def test_each_request_for_the_newest_replica_that_is_up_has_a_backend(seed: int)
             backends = [numbers for numbers, _ in route(config, request)]
             assert backends, request
             assert all(backends), request
+
+
+@pytest.mark.parametrize(
+    ("network", "proxy_count", "served_in"),
+    [("", 1, {"public", "internal"}), ("", 2, set()), ("internal", 2, {"internal"})],
+)
+def test_the_site_of_a_service_is_served_only_in_its_network(
+    network: str, proxy_count: int, served_in: set[str]
+) -> None:
+    forwarder = member(5, "via", {"weave.site": "nas.test 80"}, addresses=((ip_interface("10.32.0.5/12"), network),))
+    table = table_of(forwarder, proxies={f"edge/proxy{n}": ProxyType.TRAEFIK for n in range(proxy_count)})
+    documents = {
+        name: render_traefik(table, frozenset({(ip_network("10.32.0.0/12"), name)})) for name in ("public", "internal")
+    }
+    assert {name for name, document in documents.items() if b"10.32.0.5" in document.body} == served_in

@@ -52,6 +52,7 @@ class JoiningContainer:
     """The network is internal, so its containers cannot reach external addresses."""
     network_name: str = ""
     network_options: Mapping[str, object] = field(default_factory=dict)
+    image_id: str = ""
 
 
 class DockerApiClient:
@@ -93,6 +94,7 @@ class DockerApiClient:
                 is_network_internal=bool(description.get("Internal")),
                 network_name=str(description.get("Name") or ""),
                 network_options=dict(description.get("Options") or {}),
+                image_id=container.image_id,
             )
 
     async def inspect(self, *segments: str, deadline_s: float = DEADLINE_S) -> Mapping[str, Any]:

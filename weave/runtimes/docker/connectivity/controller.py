@@ -99,7 +99,12 @@ class ConnectivityController:
         return Component(
             name="Docker network options",
             restore_state=self._records.load,
-            tasks=(self._reconciler.run, self.ipv6.run),
+            tasks=(
+                self._reconciler.run,
+                self.ipv6.run,
+                self.ipv6.forwarding.reconciler.run,
+                self.ipv6.forwarding.watch_links,
+            ),
             on_containers_changed=self.handle_interfaces_changed,
             before_attach=lambda attachment: self.ipv6.prepare(endpoint_of(attachment)),
             on_reset=self.ipv6.forwarding.release,
@@ -269,7 +274,6 @@ class ConnectivityController:
         return any(port in record.dnat_ports for record in self._records.endpoints.values())
 
     def _list_warnings(self) -> Iterator[Finding]:
-        yield from self.ipv6.forwarding.list_warnings()
         for network in self._listing.networks:
             yield from findings.network_findings(network, self._host_ips)
             enforced = self.find_settings(network.network_id, None).options

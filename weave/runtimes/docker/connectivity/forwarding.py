@@ -3,8 +3,8 @@
 An interface that forwards ignores router advertisements, unless it has `accept_ra=2`. A host that forwards would also
 route between its LANs, so network isolation drops those packets. If the host forwarded already, nothing is changed.
 
-An interface that appears later is reported, not blocked. It may belong to a VPN that enables forwarding itself, which
-weave cannot detect, and no rule of that VPN could override a drop in weave's table.
+An interface that appears later is blocked too, as by the policy that Docker sets. A host that must route for a VPN
+enables forwarding at boot.
 """
 
 import logging
@@ -12,18 +12,22 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+import trio
+
 from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.host import inspection, sysctl
+from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
+from weave.netlink.listener import listen, receive_notifications
 from weave.nft.hooks import is_quotable_ifname
+from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.docker")
 
 KEY = b"interfaces"
+_GROUPS = (nl.RTNLGRP_LINK, nl.RTNLGRP_IPV6_IFADDR)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,19 +52,39 @@ class Ipv6Forwarding:
             decode=lambda text: _OriginalState(*(frozenset(names.split()) for names in text.decode().split("/"))),
         )
         self._original = next(iter(self._copy.read()), None)
+        self._later_uplinks = frozenset[str]()
+        self._was_enabled = trio.Event()
+        if self._original is not None:
+            self._later_uplinks = list_uplinks(bridge)
+            self._was_enabled.set()
+        self.reconciler = Reconciler(
+            "ipv6-uplinks", self._block_later_uplinks, impact="the host may route IPv6 for a new interface"
+        )
         self._logged_users = frozenset[str]()
 
     @property
     def unforwarded_interfaces(self) -> frozenset[str]:
         """Return the interfaces between which the host must not route IPv6."""
-        return frozenset(filter(is_quotable_ifname, self._original.uplinks if self._original else ()))
+        if self._original is None:
+            return frozenset()
+        return frozenset(filter(is_quotable_ifname, self._original.uplinks | self._later_uplinks))
 
-    def list_warnings(self) -> list[Finding]:
-        """Return a warning for each IPv6 uplink that has appeared since weave enabled forwarding."""
-        if self._original is None or not sysctl.is_forwarding(6):
-            return []
-        unguarded = (list_ipv6_interfaces() & list_uplinks(self._bridge)) - self.unforwarded_interfaces
-        return [codes.IPV6_FORWARDING_OPEN.finding(interface=name) for name in sorted(unguarded)]
+    async def watch_links(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Follow the host's interfaces, from the time at which weave has enabled forwarding."""
+        task_status.started()
+        await self._was_enabled.wait()
+        with listen(nl.NETLINK_ROUTE, _GROUPS) as listener:
+            while True:
+                self.reconciler.trigger()
+                await trio.lowlevel.wait_readable(listener)
+                receive_notifications(listener)
+
+    async def _block_later_uplinks(self) -> None:
+        if self._original is None:
+            return
+        before, self._later_uplinks = self.unforwarded_interfaces, list_uplinks(self._bridge)
+        if self.unforwarded_interfaces != before or self.reconciler.error:
+            await self._load_isolation()
 
     async def enable(self) -> None:
         """Enable forwarding if it is disabled; raise `EnvironmentFailure` if that fails."""
@@ -69,6 +93,7 @@ class Ipv6Forwarding:
         accepting = sysctl.list_interfaces_accepting_ra().union(self._original.accepting_ra if self._original else ())
         self._original = _OriginalState(list_uplinks(self._bridge), accepting)
         self._copy.write(KEY, self._original)
+        self._was_enabled.set()
         await self._load_isolation()
         try:
             sysctl.set_accept_ra(accepting, while_forwarding=True)

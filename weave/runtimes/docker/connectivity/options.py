@@ -71,6 +71,18 @@ def refuse_invalid_options(options: Mapping[str, object]) -> None:
             raise LocalError(f"the option {key} should be {expected}")
 
 
+def refuse_unenforced_options(
+    options: Mapping[str, object], ip_versions: Collection[int], *, is_internal: bool
+) -> None:
+    """Raise `LocalError` for a restriction that a bridge network would have, and that weave cannot enforce."""
+    for key, value in options.items():
+        is_unenforced = effect_of(key, value) is OptionEffect.UNENFORCED
+        if is_unenforced and is_applicable(key, str(value), ip_versions, is_internal=is_internal):
+            raise LocalError(
+                f"weave cannot enforce the option {key}={value}; remove the option, or use the driver bridge"
+            )
+
+
 def is_applicable(key: str, value: str, ip_versions: Collection[int], *, is_internal: bool) -> bool:
     """Return whether an option would have an effect on a bridge network of this kind."""
     if key in _GATEWAY_MODES:

@@ -16,7 +16,7 @@ from weave.model.containers.image_labels import (
     list_namespace_keys,
 )
 from weave.model.containers.labels import COMPOSE_IMAGE, Labels, compose_service_of
-from weave.runtimes.docker.client.engine import DockerApiClient, NoSuchObject
+from weave.runtimes.docker.client.engine import DockerApiClient, JoiningContainer, NoSuchObject
 from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.runtimes.docker.containers.container import DockerContainer
 from weave.schema import FLAG, TEXT, list_of, row_of
@@ -65,7 +65,13 @@ class LabelOriginRecord:
         if self._origins.pop(container_id, None):
             await self._store.commit([ORIGINS.delete(container_id)])
 
-    async def find_origin(self, container: DockerContainer) -> LabelOrigin:
+    async def omit_inherited(self, container: DockerContainer | JoiningContainer, labels: Labels) -> Labels:
+        """Omit the namespace labels of the image. If the image is deleted, they count as the operator's."""
+        await self.find_origin(container)
+        known = self._origins.get(container.container_id, LabelOrigin(is_from_compose=False))
+        return {key: value for key, value in labels.items() if key not in known.inherited_namespace_keys}
+
+    async def find_origin(self, container: DockerContainer | JoiningContainer) -> LabelOrigin:
         """Return the result for a container."""
         container_id, labels = container.container_id, container.labels
         if container_id in self._origins:

@@ -18,8 +18,9 @@ from weave.model.containers.labels import LABELS_UNKNOWN
 from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.runtimes.docker.containers.container import DockerContainer, ListedEndpoint
+from weave.runtimes.docker.containers.images import LabelOriginRecord
 from weave.runtimes.docker.dns.names import is_provisional
-from weave.runtimes.docker.driver.policy_labels import PolicyLabelRecord, inherit_policy_labels
+from weave.runtimes.docker.driver.policy_labels import PolicyLabelRecord, read_start_labels
 from weave.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
 from weave.system.reconciler import Reconciler
 
@@ -40,6 +41,7 @@ class ContainerIdentifier:
         containers: AttachmentManager,
         sandboxes: SandboxTracker,
         policy_labels: PolicyLabelRecord,
+        label_origins: LabelOriginRecord,
         on_identified: Callable[[Sandbox, ListedEndpoint], None],
     ) -> None:
         """`on_identified` is called for each endpoint whose provisional container id has been replaced."""
@@ -48,6 +50,7 @@ class ContainerIdentifier:
         self._attachment_manager = containers
         self._sandboxes = sandboxes
         self._policy_label_record = policy_labels
+        self._label_origins = label_origins
         self._on_identified = on_identified
         self.reconciler = Reconciler(
             "docker-identity",
@@ -93,8 +96,8 @@ class ContainerIdentifier:
             for endpoint in container.endpoints:
                 if not _is_same_interface(attachment, container, endpoint):
                     continue
-                complete = await inherit_policy_labels(
-                    self._daemon.engine, container.container_id, container.labels_with_volume
+                complete = await read_start_labels(
+                    self._daemon.engine, self._label_origins, container, container.labels_with_volume
                 )
                 await self._policy_label_record.add(complete)
                 labels = labels_for_policy_selectors(complete)

@@ -31,6 +31,7 @@ from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.model.addresses import IPInterface, parse_ip_interface, parse_network
+from weave.model.containers.image_labels import list_namespace_keys
 from weave.model.containers.labels import LABELS_UNKNOWN, MAX_LABELS, Labels
 from weave.model.containers.policy_labels import override_labels
 from weave.model.containers.withheld_labels import public_labels
@@ -40,16 +41,17 @@ from weave.net.naming import container_mac, validate_interface_name
 from weave.runtimes.docker.client.daemon import DockerDaemon
 from weave.runtimes.docker.client.engine import JoiningContainer
 from weave.runtimes.docker.connectivity.controller import ConnectivityController
-from weave.runtimes.docker.connectivity.options import refuse_invalid_options
+from weave.runtimes.docker.connectivity.options import refuse_invalid_options, refuse_unenforced_options
 from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.runtimes.docker.containers.container import DockerContainer, ListedEndpoint
+from weave.runtimes.docker.containers.images import LabelOriginRecord
 from weave.runtimes.docker.dns.names import DockerDnsController, is_provisional
 from weave.runtimes.docker.driver.aliases import DRIVER
 from weave.runtimes.docker.driver.creation import NetworkProvisioner
 from weave.runtimes.docker.driver.identification import STARTING_INTERVAL_S, ContainerIdentifier
 from weave.runtimes.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.runtimes.docker.driver.ipam import UNUSED_S, DockerIpamDriver
-from weave.runtimes.docker.driver.policy_labels import SERVICE_UNKNOWN, PolicyLabelRecord, inherit_policy_labels
+from weave.runtimes.docker.driver.policy_labels import SERVICE_UNKNOWN, PolicyLabelRecord, read_start_labels
 from weave.runtimes.docker.driver.protocol import Handler, Request
 from weave.runtimes.docker.driver.sandboxes import Sandbox, SandboxTracker
 from weave.runtimes.docker.hairpin import HairpinRule
@@ -103,12 +105,14 @@ class DockerDriver:
         hairpin: HairpinRule,
         connectivity: ConnectivityController,
         policy_labels: PolicyLabelRecord,
+        label_origins: LabelOriginRecord,
         gateways: Callable[[], Sequence[IPInterface]],
     ) -> None:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self.on_gwbridge_needed = AsyncHook[[]]()
         """Called before Docker connects a container to `docker_gwbridge`, unless Docker's API is unresponsive."""
         self._local_peer = local_peer
+        self._label_origins = label_origins
         self._daemon = daemon
         self._cache = cache
         self._address_manager = address_manager
@@ -132,6 +136,7 @@ class DockerDriver:
             containers=containers,
             sandboxes=self._sandboxes,
             policy_labels=policy_labels,
+            label_origins=label_origins,
             on_identified=self._resume_start,
         )
         self._nursery: trio.Nursery | None = None
@@ -234,12 +239,18 @@ class DockerDriver:
 
     async def _add_missing_labels(self, containers: Sequence[DockerContainer]) -> None:
         """Give running containers the labels that an earlier release omitted, or that Docker has reported late."""
-        labels_by_id = {container.container_id: container.labels_with_volume for container in containers}
+        by_id = {container.container_id: container for container in containers}
         for attachment in self._attachment_manager.attachments():
-            if attachment.container in labels_by_id and (attachment.network or "").startswith(DOCKER_PREFIX):
-                listed, present = labels_by_id[attachment.container], attachment.all_labels
+            container = by_id.get(attachment.container)
+            if container is not None and (attachment.network or "").startswith(DOCKER_PREFIX):
+                listed, present = container.labels_with_volume, attachment.all_labels
                 if present.get(LABELS_UNKNOWN) == SERVICE_UNKNOWN:
-                    listed, present = await inherit_policy_labels(self._daemon.engine, attachment.container, listed), {}
+                    listed, present = (
+                        await read_start_labels(self._daemon.engine, self._label_origins, container, listed),
+                        {},
+                    )
+                elif any(key not in present for key in list_namespace_keys(listed, is_from_compose=False)):
+                    listed = await self._label_origins.omit_inherited(container, listed)
                 from_docker = labels_for_policy_selectors(listed)
                 merged = override_labels(from_docker, present)
                 labels = merged if len(public_labels(merged)) <= MAX_LABELS else from_docker
@@ -271,6 +282,7 @@ class DockerDriver:
         ]
         chosen = _read_object(options, DRIVER_OPTIONS)
         refuse_invalid_options(chosen)
+        refuse_unenforced_options(chosen, {pool.version for _, pool in pools}, is_internal=bool(options.get(INTERNAL)))
         driver_options = parse_options(chosen)
         await self._provisioner.check_default_ipam_subnets([pool for is_managed, pool in pools if not is_managed])
         self._network_controller.subnet_allocator.check_host_scope_not_shared(
@@ -433,7 +445,7 @@ class DockerDriver:
             return present[0].all_labels
         if joining is None:
             return await self._policy_label_record.choose_provisional(is_docker_starting=self._daemon.is_starting)
-        labels = await inherit_policy_labels(self._daemon.engine, joining.container_id, joining.labels)
+        labels = await read_start_labels(self._daemon.engine, self._label_origins, joining, joining.labels)
         await self._policy_label_record.add(labels)
         return labels_for_policy_selectors(labels)
 

@@ -27,38 +27,45 @@ from weave.model.containers.labels import (
     may_be_init_container,
 )
 from weave.model.containers.policy_labels import DENY_ALL, POLICY_LABELS
-from weave.runtimes.docker.client.engine import DockerApiClient, translate_parse_errors
+from weave.runtimes.docker.client.engine import DockerApiClient, JoiningContainer, translate_parse_errors
+from weave.runtimes.docker.containers.container import DockerContainer
+from weave.runtimes.docker.containers.images import LabelOriginRecord
 
 log = logging.getLogger("weave.docker")
 
 TABLE = "router.docker.policy_labels"
 SERVICE_UNKNOWN = "service-unknown"
-"""The value of `LABELS_UNKNOWN` for an init container whose service's labels Docker has not reported."""
+"""The value of `LABELS_UNKNOWN` for a container whose image or Compose service Docker has not described."""
 
 
-async def inherit_policy_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
-    """Return the labels with which a container starts; for an init container, with the policy labels of its service.
+async def read_start_labels(
+    engine: DockerApiClient, origins: LabelOriginRecord, container: DockerContainer | JoiningContainer, labels: Labels
+) -> Labels:
+    """Return the labels with which a container starts. Its image does not choose its policy namespace.
 
-    If Docker does not report these in time, the init container is closed and marked with `SERVICE_UNKNOWN`.
+    An init container gets the policy labels of its service. If Docker does not report these or the image in time, the
+    container is closed and marked with `SERVICE_UNKNOWN`.
     """
-    labels = close_misspelt_policy_labels(labels)
-    if not may_be_init_container(labels):
-        return labels
+    container_id, labels = container.container_id, close_misspelt_policy_labels(labels)
     try:
-        with translate_parse_errors(f"the Compose service of container {container[:12]}"):
-            return {**labels, **await _read_inherited_labels(engine, container, labels)}
+        with translate_parse_errors(f"the origin of the labels of container {container_id[:12]}"):
+            own = await origins.omit_inherited(container, labels)
+            is_candidate = may_be_init_container(labels)
+            inherited = await _read_inherited_labels(engine, container_id, labels) if is_candidate else None
     except EnvironmentFailure as exc:
-        log.warning("cannot read the policy labels of a Compose service", extra=fields(container=container, reason=exc))
+        log.warning("cannot read the labels of an image or a service", extra=fields(container=container_id, reason=exc))
         return {**labels, LABELS_UNKNOWN: SERVICE_UNKNOWN, **DENY_ALL}
+    return own if inherited is None else {**own, COMPOSE_PROJECT: labels[COMPOSE_PROJECT], **inherited}
 
 
-async def _read_inherited_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels:
+async def _read_inherited_labels(engine: DockerApiClient, container: str, labels: Labels) -> Labels | None:
+    """Return the policy labels of an init container's service; None for any other container."""
     filters = json.dumps({"label": [f"{key}={labels[key]}" for key in (COMPOSE_PROJECT, COMPOSE_SERVICE)]})
     listed = await engine.call("GET", "containers", "json", query={"all": "1", "filters": filters})
     entries = {entry["Id"]: entry for entry in cast("list[Mapping[str, Any]]", listed)}
     replicas = [entry for entry in entries.values() if _is_replica(entry["Labels"])]
     if not replicas or any(replica["State"] == "running" for replica in replicas):  # Compose runs no `pre_start` then
-        return {}
+        return None
     service_labels = close_misspelt_policy_labels(max(replicas, key=lambda replica: replica["Created"])["Labels"])
     inherited = {name: service_labels[name] for name in POLICY_LABELS if name in service_labels}
     if inherited.keys().isdisjoint(labels):

@@ -37,6 +37,7 @@ def _describe_service_options(service: Service) -> Settings:
         "via hosts": _describe_option("--via", ",".join(spec.via_hosts), ""),
         "networks of the forwarders": _describe_forwarder_networks(service),
         "site": _describe_option("--site", spec.site, ""),
+        "network of the site": _describe_option("--site-network", spec.site_network, ""),
         "publishing hosts": _describe_option("--publish", ",".join(spec.publish_hosts), ""),
         "health check": _describe_option("--check", str(check), str(parse_health_check("", spec.ports))),
         "health check host": _describe_option("--check-host", check.host, ""),

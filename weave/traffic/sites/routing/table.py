@@ -20,6 +20,7 @@ from typing import Any
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
 from weave.api.traffic.sites import BackendState, ProxyType
+from weave.api.traffic.via import FORWARDER_PROJECT
 from weave.model.networks import NetworkMap
 from weave.traffic.sites.routing.conflicts import DisabledRouter, has_conflicting_tls_options, may_take_over
 from weave.traffic.sites.routing.declarations import Declarations, is_complete, resolve
@@ -121,6 +122,8 @@ def build_table(
     """Return the table for the containers of all hosts."""
     oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
     oldest_first = _reject_unknown_options(oldest_first, settings, networks)
+    if len(settings.proxies) > 1:
+        oldest_first = [*map(_require_site_network, oldest_first)]
     builder = _TableBuilder(settings, SiteTable(hosts, networks, has_several_proxies=len(settings.proxies) > 1))
     for member in oldest_first:
         builder.claim_host_names(member)
@@ -148,6 +151,15 @@ def _reject_unknown_options(members: list[Member], settings: SiteSettings, netwo
         return [proxy for proxy in proxies if member.address_for(proxy.memberships, networks)]
 
     return [member.checked_against(list_proxies(member)) for member in members] if proxies else members
+
+
+def _require_site_network(member: Member) -> Member:
+    """Reject the site of a service that names no network. Its forwarder is in the networks of all proxies."""
+    container = member.container
+    if container.project != FORWARDER_PROJECT or all(network for _, network in container.addresses):
+        return member
+    error = f"there are several proxies, so `weave service add {container.service}` needs --site-network"
+    return Member(member.peer, container, error=error)
 
 
 def _list_unused_labels(members: Sequence[Member], proxies: Container[Member]) -> Iterator[Problem]:
