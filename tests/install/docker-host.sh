@@ -65,7 +65,6 @@ step "weave is removed"
 on 1 docker rm --force app >/dev/null
 on 1 weave reset
 on 1 weave install --undo >/dev/null
-on 1 systemctl --quiet disable --now weave
 is_unchanged
 diff <(echo "$before") <(firewall)
 
@@ -73,4 +72,7 @@ step "the host reboots without weave"
 reboot_host
 is_unchanged
 diff <(echo "$before") <(firewall)
+refused '' on 1 systemctl is-active weave
+refused '' on 1 ip link show weave
+on 1 test ! -e /etc/weave/password
 step ok

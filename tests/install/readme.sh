@@ -21,10 +21,22 @@ finish() {
 trap finish EXIT
 
 boot() {  # boot HOST
-    local root=/hosts/$1 parent child=
+    local root=/hosts/$1
     mkdir -p "$root"
     tar -C / --one-file-system --exclude=./hosts -cf - . | tar -C "$root" -xf -
     echo "$1" > "$root/etc/hostname"
+    start "$1"
+}
+
+reboot_host() {  # reboot_host HOST; it loses its interface eth0
+    kill -9 "${init[$1]}"
+    wait_for test ! -e "/proc/${init[$1]}"
+    find "$groups/$1.$$" -depth -type d -exec rmdir {} +
+    start "$1"
+}
+
+start() {  # start HOST
+    local root=/hosts/$1 parent child=
     mkdir "$groups/$1.$$"
     (
         echo 0 > "$groups/$1.$$/cgroup.procs"
@@ -177,5 +189,16 @@ on host2 weave reset
 on host2 weave uninstall
 on host2 rm -r /opt/weave
 assert_clean host2
-remove_package host1
+
+# A reset alone keeps a host out of the network.
+on host1 ip netns del blue
+on host1 weave reset
+reboot_host host1
+if on host1 systemctl is-active weave weave-npc; then exit 1; fi
+on host1 test ! -e /etc/weave/password -a ! -e /sys/class/net/weave
+on host1 apt-get -qq purge --yes weave
+for host in host1 host2; do
+    reboot_host $host
+    diff /dev/null <(traces $host)
+done
 echo "readme: the containers of two hosts reach each other by name, with the Debian package and with the archive"

@@ -113,7 +113,7 @@ weave reset
 if is_docker; then restart_docker; else runtime network rm shop >/dev/null; fi
 [ -z "$(containers)" ]
 [ -z "$(on ip -oneline link | grep -E 'weave|vxlan')" ]
-on test ! -e /var/lib/weave/weave.db
+on test ! -e /var/lib/weave/weave.db -a ! -e /etc/weave/password
 
 step "a launch after the reset creates a new network, with the same image"
 new_name=$(weave launch)
