@@ -139,6 +139,7 @@ class MemoryHost:
         self.first_check = {"Findings": []} if runs_check else None
         peers = [{"Name": name} for name in self.world.hosts]
         report = {"Router": {"Name": self.name, "Peers": peers}, "IPAM": None, "IPAM6": None, "DNS": {"Entries": []}}
+        report["Services"] = []
         state = HostState(
             report | {"Endpoints": [], "Replacements": [], "PermanentIPs": {}, "PendingIPs": {}}, "/srv/shop"
         )

@@ -48,7 +48,7 @@ def build_report(states, own):
     router = {"Name": HOST, "Encryption": True, "Peers": peers}
     ipam = {"Range": "10.32.0.0/12", "Owners": []}
     rest = {"IPAM6": None, "DNS": None, "Links": [], "Endpoints": endpoints}
-    rest |= {"Replacements": [], "PermanentIPs": {}, "PendingIPs": {}}
+    rest |= {"Replacements": [], "PermanentIPs": {}, "PendingIPs": {}, "Services": own.get("services", [])}
     return {"Version": own["version"], "Router": router, "IPAM": ipam, **rest}
 
 
@@ -68,6 +68,8 @@ def weave(states, own, *arguments):
             return {"Proxies": [{"Workload": name, "Type": "traefik"} for name in own.get("proxies", ())]}
         case ("sites", "proxy", command, "--", name):
             return update(proxies=[name] if command == "add" else [])
+        case ("service", "rm", option):
+            return log(f"weave service rm {option}")
         case ("replace", *options) if all(option.startswith("--check=") for option in options):
             return {row["Id"]: {"Reason": "", "HasFailed": False, "Ports": []} for row in own["containers"]}
         case ("replace", *_):

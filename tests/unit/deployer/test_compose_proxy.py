@@ -28,5 +28,16 @@ def test_up_creates_the_network_and_declares_the_proxy_until_down(world: World) 
     assert world.state("vps")["proxies"] == []
 
 
+@pytest.mark.parametrize(("owners", "is_ended"), [(["blog/web", "edge/traefik"], True), (["edges/web"], False)])
+def test_down_ends_the_services_of_the_project_s_labels(world: World, owners: list[str], is_ended: bool) -> None:
+    write(world.project / ".env", "PROXY_HOST=vps")
+    world.update("vps", services=[{"Name": "www", "Owners": owners, "Backends": []}, {"Name": "own", "Backends": []}])
+    world.weave("compose", "up")
+    world.weave("compose", "down", "--dry-run")
+    assert not any("service rm" in event for event in world.take_events())
+    world.weave("compose", "down")
+    assert ("vps: weave service rm --project=edge" in world.take_events()) is is_ended
+
+
 def test_a_missing_host_is_named(world: World) -> None:
     assert "PROXY_HOST is missing a value: name the proxy's host" in world.weave("compose", "up", status=1)

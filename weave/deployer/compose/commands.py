@@ -90,6 +90,7 @@ def down(source: Source, project: Project, options: Options) -> None:
     """Remove the project's containers and releases."""
     with connect_hosts(project, _select_hosts(project, options.skipped)) as hosts:
         intent = build_intent(project, dict.fromkeys(hosts, Release()), Entry(command=Command.DOWN))
+        intent = replace(intent, ended_project="" if options.skipped else project.name)
         _make_deployment(source, project, hosts, options).run({}, lambda _: Target(intent))
 
 

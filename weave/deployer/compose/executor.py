@@ -29,6 +29,7 @@ from weave.deployer.compose.planning.steps import (
     Await,
     Check,
     CreateNetwork,
+    EndServices,
     Protect,
     Prune,
     Remove,
@@ -125,6 +126,8 @@ class Executor:
             case SetProxy():
                 arguments = ("add" if step.is_proxy else "rm", step.workload)
                 self._hosts[step.host].ssh.read(step.describe(), 'weave sites proxy "$1" -- "$2"', *arguments)
+            case EndServices():
+                self._hosts[step.host].ssh.read(step.describe(), 'weave service rm --project="$1"', self._project.name)
             case Remove():
                 if step.must_continue:
                     _defer_interrupt()

@@ -30,6 +30,7 @@ from weave.deployer.compose.planning.steps import (
     Change,
     Check,
     CreateNetwork,
+    EndServices,
     Protect,
     Prune,
     Remove,
@@ -82,6 +83,8 @@ class Intent:
     proxy: str = ""
     """The workload that is a proxy of sites while a host has it."""
     known_proxies: Collection[str] = ()
+    ended_project: str = ""
+    """The project's name if it leaves all hosts."""
     entry: Entry = field(default_factory=Entry)
     """The command, with its time, author and commit."""
     rejected: Collection[int] = ()
@@ -221,7 +224,7 @@ class _Planner:
         number = max(history)
         uploads = [*self._intent.image_steps, *self._list_uploads(number)]
         watched = self._list_final_waits()
-        rollout = [*self._prepare(), *self._roll_out(started, watched)]
+        rollout = [*self._prepare(), *self._roll_out(started, watched), *self._end_services()]
         checks = [Check(host, watched) for host, release in self._releases.items() if release.active][:1]
         good = {**history, number: replace(history[number], outcome=Outcome.GOOD)}
         prunes = [step for host in self._involved if (step := self._plan_prune(host, good))]
@@ -432,6 +435,14 @@ class _Planner:
         has_proxy = any(proxy in services for services in self._placement.values())
         if has_proxy != (self._intent.proxy in self._intent.known_proxies):
             yield SetProxy(next(iter(self._releases)), self._intent.proxy, has_proxy)
+
+    def _end_services(self) -> Iterator[Step]:
+        prefix = f"{self._intent.ended_project}/"
+        for host, state in self._states.items() if self._intent.ended_project else ():
+            owners = {row["Name"]: row.get("Owners", ()) for row in state.report["Services"]}
+            if names := [name for name in owners if any(owner.startswith(prefix) for owner in owners[name])]:
+                yield EndServices(host, tuple(names))
+                return
 
     def _list_needs(self, host: str, name: str) -> Iterator[tuple[Unit, Model]]:
         """Yield the dependencies of a service. Of a replicated service, it needs the local replica if there is one."""

@@ -112,6 +112,18 @@ class SetProxy:
 
 
 @dataclass(frozen=True, slots=True)
+class EndServices:
+    """End the services that the project's `weave.service` labels have declared. This applies to the whole network."""
+
+    host: str
+    names: tuple[str, ...]
+
+    def describe(self) -> str:
+        """Return the line of the printed plan."""
+        return f"withdraw the label of the service {', '.join(self.names)}"
+
+
+@dataclass(frozen=True, slots=True)
 class Remove:
     """Stop and remove the containers of some services. Their data stays."""
 
@@ -210,6 +222,7 @@ type Step = (
     | Upload
     | CreateNetwork
     | SetProxy
+    | EndServices
     | Remove
     | Move
     | Await
