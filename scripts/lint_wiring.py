@@ -4,6 +4,8 @@ Such an assignment hides a dependency, and a second assignment silently replaces
 constructor, or subscribe to a hook (`weave.hooks`). A package may assign the data fields of its own dataclasses.
 
 Also reject import cycles between modules, including imports inside functions and imports for types.
+
+Also keep nicknames and messages out of the fault graph of `weave check`, which relates only codes and subjects.
 """
 
 import ast
@@ -17,6 +19,10 @@ import grimp
 PACKAGES = ("weave/router", "weave/controllers", "weave/traffic", "weave/runtimes", "weave/features", "weave/diagnosis")
 LIBRARY_SETTINGS = frozenset({"shield", "deadline", "check_hostname", "verify_mode"})
 """`trio.CancelScope` and `ssl.SSLContext` are configured by assignment."""
+FAULT_GRAPH = ("weave/diagnosis/judge/fault_table.py", "weave/diagnosis/judge/graph.py")
+TEXT_FIELDS = frozenset(
+    {"host", "other_host", "path_hosts", "nickname", "cause", "remedy", "fix_command", "evidence", "text"}
+)
 
 
 def _data_fields(modules: Iterable[ast.Module]) -> Iterator[str]:
@@ -43,6 +49,16 @@ def findings(package: Mapping[Path, ast.Module]) -> Iterator[str]:
                 )
 
 
+def uses_of_text(path: str, module: ast.Module) -> Iterator[str]:
+    """Yield a message wherever a module reads or writes a nickname or a message, or formats a string."""
+    for node in ast.walk(module):
+        match node:
+            case ast.Attribute(attr=name) | ast.keyword(arg=str(name)) if name in TEXT_FIELDS:
+                yield f"{path}:{node.lineno}: the fault graph uses `{name}`; move this to nodes.py or render.py"
+            case ast.JoinedStr():
+                yield f"{path}:{node.lineno}: the fault graph formats a string; move this to render.py"
+
+
 def import_cycles(imports: Mapping[str, Iterable[str]]) -> list[str]:
     """Return a message for one import cycle, if there is any. `imports` has the modules that each module imports."""
     try:
@@ -60,6 +76,7 @@ def main() -> int:
         for directory in directories
         for message in findings({path: ast.parse(path.read_bytes()) for path in sorted(directory.glob("*.py"))})
     ]
+    messages += [message for path in FAULT_GRAPH for message in uses_of_text(path, ast.parse(Path(path).read_bytes()))]
     graph = grimp.build_graph("weave", "store", cache_dir=None)
     messages += import_cycles({module: graph.find_modules_directly_imported_by(module) for module in graph.modules})
     sys.stdout.writelines(f"{message}\n" for message in messages)

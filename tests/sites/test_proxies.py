@@ -393,6 +393,21 @@ def test_the_check_names_the_hop_that_drops_a_port_of_a_service(lab: DockerHosts
         lab.net.weave("h2", "service", "rm", "gallery")
 
 
+def test_the_check_quotes_a_failing_container_of_another_host(lab: DockerHosts) -> None:
+    docker, options = lab.docker["h2"], ("--health-cmd=no-curl", "--health-interval=1s", "--health-retries=1")
+    start(docker, "sick", "sick/web", {"weave.site": "sick.test 80"}, *options)
+    crash = ("--name=crash", "--network=proxy", "--restart=on-failure:1", IMAGE, "sh", "-c", "echo FATAL >&2; exit 3")
+    docker.run("run", "-d", *crash)
+    try:
+        wait_for_state(lab, "sick", "unhealthy")
+        expect_check(
+            lab, "", r"(?s)(?=.*^  state: crash is exited; exit code 3;.*^  log: FATAL$).*^  health: .*no-curl"
+        )
+        assert "FATAL" not in str(check_all_hosts(lab))
+    finally:
+        docker.run("rm", "-f", "sick", "crash")
+
+
 def check_all_hosts(lab: DockerHosts) -> dict[str, Any]:
     return dict(json.loads(lab.net.lab.execute("h1", "weave", "check", "--json", timeout=120).stdout))
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.lint_wiring import findings, import_cycles
+from scripts.lint_wiring import findings, import_cycles, uses_of_text
 
 RECORD = "@dataclass\nclass Neighbour:\n    since: float\n    on_up: Callable[[], None]\n"
 
@@ -29,3 +29,11 @@ def test_only_assignments_to_other_objects_are_rejected(statement, count):
 def test_an_import_cycle_is_named() -> None:
     assert import_cycles({"a": ["b"], "b": ["c"]}) == []
     assert import_cycles({"a": ["b"], "b": ["c"], "c": ["a"]}) == ["import cycle: a -> b -> c -> a"]
+
+
+@pytest.mark.parametrize(
+    ("expression", "count"),
+    [("cause.peer == symptom.remote", 0), ("a.finding.host", 1), ("replace(a, remedy='')", 1), ("f'{a}'", 1)],
+)
+def test_the_fault_graph_may_use_no_nickname_and_no_message(expression, count):
+    assert len([*uses_of_text("graph.py", ast.parse(expression))]) == count

@@ -14,10 +14,12 @@ import trio
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.clock import sleep_until_multiple_of
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, Handler, RpcChannel
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
 from weave.mesh.service import MeshService
+from weave.model.containers.runtime_containers import RuntimeContainer
 from weave.model.names import PeerName
 from weave.system.readings import CommandTimeout
 from weave.system.shared_readings import free_readings, max_reading_age_s, share_readings
@@ -29,8 +31,17 @@ BLOCKED_S = 30.0
 """The run time after which a collector counts as blocked. It is not started again, so that threads do not pile up."""
 FREE_READINGS_S = 60.0
 """The interval at which the readings of past checks are freed."""
+RUNTIME_TIMEOUT_S = 4.0
+"""The timeout for the list of containers. While Docker hangs, the collectors would wait for it one after another."""
 MAX_SAMPLE = 32
 """The number of containers of a host that get a test which needs a thread for each container."""
+
+
+async def list_containers(inventory: RuntimeInventory, *, includes_stopped: bool = False) -> list[RuntimeContainer]:
+    """Return the runtimes' containers; raise `EnvironmentFailure` if a runtime fails or is too slow."""
+    with trio.move_on_after(RUNTIME_TIMEOUT_S):
+        return await inventory.list_containers(includes_stopped=includes_stopped)
+    raise EnvironmentFailure("the runtime did not respond")
 
 
 def sample_containers[T](host: str, what: str, containers: Sequence[T]) -> tuple[Sequence[T], list[Finding]]:

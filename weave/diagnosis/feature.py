@@ -47,6 +47,7 @@ def build(
             inventory=core.runtime_inventory,
             foreign_interfaces=lambda: core.foreign_interfaces.interfaces,
             probe_log=flows.probe_log,
+            store=core.state_store,
         )
         return DiagnosisService(router)
 

@@ -85,6 +85,8 @@ class DependencyObservations:
     """The containers of the server; if none runs, those that the client has used."""
     proxy_host: str = ""
     """The client's host, if the client is a proxy in which a site fails."""
+    is_skipped: bool = False
+    """No probe was sent, because the check has probed enough clients of the server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,8 @@ class IngressProbe:
     untested_reason: str = ""
     is_optional: bool = False
     """The site may be meant for only some of the proxies."""
+    answering_backends: Sequence[tuple[IPAddress, int]] = ()
+    """The IP and the port of each backend that has answered a request of the visit."""
 
     @property
     def is_served(self) -> bool:

@@ -122,6 +122,11 @@ class TwoWayTrace:
         return (step for direction in self.directions for step in direction.steps)
 
     @property
+    def hosts(self) -> frozenset[str]:
+        """Return the hosts that have traced a direction."""
+        return frozenset(direction.host for direction in self.directions)
+
+    @property
     def policy_denials(self) -> list[Finding]:
         """Return the steps in which network policy denies the traced packet."""
         return [step for step in self.all_steps() if step.has_code(codes.POLICY_DENIES)]
@@ -190,6 +195,8 @@ def _judged_finding_to_json(finding: Finding) -> FindingReport:
         "Rule": "" if rule is None else rule.qualifier,
         "ExplainedBy": finding.explained_by,
     }
+    if finding.fault:
+        row["Fault"] = finding.fault
     if _is_starting(finding):
         row["Starting"] = True
     return row

@@ -10,10 +10,12 @@ from functools import partial
 
 import trio
 
+from store import Store
 from weave.api import codes
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.diagnosis.check import CheckReport, pluralise
 from weave.api.diagnosis.findings import UNCLASSIFIED, Finding
+from weave.api.diagnosis.quotes import Quotes
 from weave.api.diagnosis.subjects import Evaluation, build_directory
 from weave.api.diagnosis.trace import TraceReport
 from weave.api.monitoring.samples import Sample, SampleKind
@@ -35,12 +37,13 @@ from weave.diagnosis.checks.host_check import HostChecker
 from weave.diagnosis.checks.network_check import NetworkChecker
 from weave.diagnosis.checks.policy_check import PolicyCoverageChecker
 from weave.diagnosis.checks.runtime_bridge_check import RuntimeBridgeChecker
-from weave.diagnosis.checks.site_probes import observe_proxy_vips, observe_sites
+from weave.diagnosis.checks.site_probes import Visits, observe_proxy_vips, observe_sites
 from weave.diagnosis.collectors import CheckChannel, CollectorSupervisor
 from weave.diagnosis.egress.checker import EgressChecker
 from weave.diagnosis.egress.gateway import handle_gateway_request
 from weave.diagnosis.findings.sites import backend_findings, list_backends_by_site
 from weave.diagnosis.ingress.checker import IngressChecker
+from weave.diagnosis.ingress.history import PortHistory
 from weave.diagnosis.ingress.ports import handle_connect_request
 from weave.diagnosis.judge.verdict import build_evaluation, build_report
 from weave.diagnosis.kubernetes.cluster_check import ClusterChecker
@@ -56,6 +59,7 @@ from weave.diagnosis.paths.path_check import MAX_PROBES, PathChecker
 from weave.diagnosis.paths.prober import ContainerProber
 from weave.diagnosis.paths.query_check import QueryChecker
 from weave.diagnosis.paths.startup_check import StartupChecker
+from weave.diagnosis.quotes import QuoteReader
 from weave.diagnosis.results import trace_to_json
 from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import find_endpoints
@@ -96,6 +100,7 @@ class Dependencies:
     inventory: RuntimeInventory
     foreign_interfaces: Callable[[], Sequence[ForeignInterface]]
     probe_log: ProbeLog
+    store: Store
 
 
 class DiagnosisService:
@@ -136,6 +141,10 @@ class DiagnosisService:
             names=names,
             network=self._network_checker,
             startup=self._startup_checker,
+        )
+        self._port_history = PortHistory(router.store)
+        self._quote_reader = QuoteReader(
+            calls=calls, status=status, inventory=router.inventory, has_password=bool(settings.passwords)
         )
         self._ingress_checker = self._build_ingress_checker()
         self.support_bundles = BundleCollector(settings, calls, router.report)
@@ -215,6 +224,8 @@ class DiagnosisService:
             foreign_interfaces=router.foreign_interfaces,
             is_gateway=router.is_gateway,
             probe_log=router.probe_log,
+            history=self._port_history,
+            flows=router.flows,
         )
 
     def rpc_rejection_counts(self) -> Counter[str]:
@@ -263,6 +274,14 @@ class DiagnosisService:
         )
         return report
 
+    async def quote_containers(self, container_ids: Sequence[str], age_s: float) -> Quotes:
+        """Return the states and logs of containers that a check, which began `age_s` ago, has found failing."""
+        return await self._quote_reader.read(container_ids, age_s)
+
+    async def accept_closed_port(self, target: str) -> None:
+        """Accept that clients no longer reach the proxy at HOST:PORT."""
+        await self._port_history.accept(self._cached_status(), self._calls, target)
+
     async def evaluate_network(self) -> Evaluation:
         """Check all hosts as `weave check` does, and return each finding with its subject."""
         self._cached_status.invalidate()
@@ -283,9 +302,12 @@ class DiagnosisService:
         async def find_unknown_hosts() -> None:
             unknown_hosts.extend(await self._network_checker.find_unknown_hosts())
 
+        async def visit_site() -> None:
+            ingress.extend(await self._ingress_checker.probe_all_hosts(name))
+
         async with trio.open_nursery() as nursery:
             nursery.start_soon(find_unknown_hosts)
-            nursery.start_soon(self._probe_ingress, ingress, name)
+            nursery.start_soon(visit_site)
             servers = self._router.components.virtual_servers()
             site = await observe_proxy_vips(self._cached_status(), self._address_checker, servers, name)
         summary = f"{name}: {pluralise(sum(probe.is_served for probe in ingress), 'request')} answered"
@@ -295,9 +317,6 @@ class DiagnosisService:
         ]
         dependencies = await self._dependency_checker.observe(symptoms, started_at)
         return replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts, dependencies=dependencies)
-
-    async def _probe_ingress(self, results: list[IngressProbe], site: str = "") -> None:
-        results.extend(await self._ingress_checker.probe_all_hosts(site))
 
     def metrics(self) -> list[Sample]:
         """Return the number of findings that checks on this host have reported, by code and severity."""
@@ -338,22 +357,25 @@ class DiagnosisService:
         assert report is not None, "`parse_status` keeps the report"
         directory = build_directory(report)
         sites: list[SiteObservations] = []
-        ingress: list[IngressProbe] = []
+        visits = Visits()
 
         async def probe_sites() -> None:
-            sites.extend(await observe_sites(self._cached_status(), self._path_checker, self._startup_checker))
+            sites.extend(await observe_sites(self._cached_status(), self._path_checker, self._startup_checker, visits))
+
+        async def visit_sites() -> None:
+            visits.finish(await self._ingress_checker.probe_all_hosts())
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(probe_sites)
-            nursery.start_soon(self._probe_ingress, ingress)
+            nursery.start_soon(visit_sites)
             network = await self._network_checker.observe_network(probes_workloads=True)
         symptoms = [
-            *(probe.fault for probe in ingress if probe.fault),
+            *(probe.fault for probe in visits.probes if probe.fault),
             *(finding for site in sites for finding in site.findings),
             *network.findings,
         ]
         dependencies = await self._dependency_checker.observe(symptoms, started_at)
-        return replace(network, sites=sites, ingress=ingress, dependencies=dependencies, directory=directory)
+        return replace(network, sites=sites, ingress=visits.probes, dependencies=dependencies, directory=directory)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         operation = str(request.get("o"))
@@ -361,7 +383,10 @@ class DiagnosisService:
             self._cached_status.invalidate()
         if operation == "alive":
             return {}
+        if operation == "container" and "e" in request:
+            return await self._quote_reader.handle_request(request)
         handlers: Mapping[str, Handler] = {
+            "accept": self._port_history.handle_accept_request,
             "host": self._network_checker.handle_host_request,
             "container": self._network_checker.handle_container_request,
             "starting": self._startup_checker.handle_request,

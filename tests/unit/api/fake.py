@@ -28,6 +28,7 @@ from weave.api.control import (
 )
 from weave.api.diagnosis.check import CheckReport, PathCheckReport, ProbeResultReport, finding_to_json
 from weave.api.diagnosis.findings import Finding, Severity
+from weave.api.diagnosis.quotes import Quote, Quotes
 from weave.api.diagnosis.trace import TraceReport, step_to_json
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.api.monitoring.flows import FlowQuery, FlowReport, FlowsReport
@@ -657,6 +658,13 @@ class FakeControl:
         elif record:
             result["Observations"] = observations_to_json(NetworkObservations(findings, result["Hosts"]))
         return result
+
+    async def quote_containers(self, container_ids: Sequence[str], age_s: float) -> Quotes:
+        return {container: [Quote("log", f"a secret of {container}")] for container in container_ids}
+
+    async def accept_closed_port(self, target: str) -> None:
+        if target != "h1:80":
+            raise LocalError("there is nothing to accept")
 
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
         request = IngressProbe("h1", name, "e/t", self.site_fault)

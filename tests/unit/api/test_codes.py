@@ -11,6 +11,7 @@ import pytest
 from tests.lab.observability import remedies
 from weave.api import codes
 from weave.api.diagnosis.findings import Failure, Finding, FindingType, Qualifier
+from weave.api.diagnosis.quotes import QUOTED_CODES
 from weave.api.diagnosis.severity import RULES, default_severity
 from weave.config.options import argparse_actions_by_option
 
@@ -44,12 +45,6 @@ def test_each_caller_passes_the_fields_of_the_templates(sources: list[str]) -> N
             assert {keyword.arg for keyword in call.keywords} - {"category", "other_host"} == fields, called[1]
 
 
-def test_a_finding_explains_only_known_codes_and_is_not_its_own_symptom() -> None:
-    by_code = codes.finding_types_by_code()
-    for cause in TYPES.values():
-        assert all(cause.code not in (symptom, *by_code[symptom].explains) for symptom in cause.explains), cause.code
-
-
 def test_each_qualifier_has_one_rule() -> None:
     assert [rule.qualifier for rule in RULES] == list(Qualifier)
 
@@ -58,8 +53,8 @@ def test_each_code_declares_its_severity() -> None:
     assert {known.severity for known in TYPES.values()} == {"broken", "doubt", "note", "ok"}
 
 
-def test_each_failure_has_a_fix() -> None:
-    failures = (known for known in TYPES.values() if isinstance(known, Failure))
+def test_each_failure_has_a_fix_or_quotes_its_container() -> None:
+    failures = (known for known in TYPES.values() if isinstance(known, Failure) and known.code not in QUOTED_CODES)
     assert [known.code for known in failures if not (known.remedy or known.fix_command)] == []
 
 

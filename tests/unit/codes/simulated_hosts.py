@@ -26,6 +26,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from store import MemoryStore
 from tests.unit.api.fake import EXPOSE, ME, SERVICE, YOU, report
 from tests.unit.controllers.containers.inventory import inventory_of
 from weave.api.client import NotRunning
@@ -335,6 +336,12 @@ async def _run_without_thread(job: Callable[..., Any], *args: Any, **_options: A
     return job(*args)
 
 
+async def _wait_for_runtime() -> tuple[()]:
+    if delay_s := read("runtime_delay_s"):
+        await trio.sleep(delay_s)
+    return ()
+
+
 async def _read_cluster_services(select: Callable[..., Any]) -> Any:
     return select(read("kube_services"))
 
@@ -451,12 +458,15 @@ DEFAULT_READINGS: Mapping[str, Any] = {
     "is_in_pod": False,
     "last_unanswered_query": None,
     "runtime_containers": (),
+    "runtime_delay_s": 0.0,
     "runtime_failures": (),
+    "runtime_quotes": (),
     "next_hop": _find_next_hop,
     "options": (),
     "report_rows": {},
     "rpc_responses": {},
     "stall_s": 0.0,
+    "store": None,
     "unready_containers": {},
 }
 
@@ -539,9 +549,12 @@ class _Router:
             "inventory": inventory_of(*read("runtime_containers")),
             "foreign_interfaces": partial(read, "foreign_interfaces"),
             "probe_log": ProbeLog(),
+            "store": read("store") or MemoryStore(),
         }
         dependencies["inventory"].set_unready_containers("docker", read("unready_containers"))
         dependencies["inventory"].failure_sources.subscribe(partial(_read_async, "runtime_failures"))
+        dependencies["inventory"].quote_sources.subscribe(partial(_read_async, "runtime_quotes"))
+        dependencies["inventory"].container_sources.subscribe(_wait_for_runtime)
         settings = _parse_options(read("options"), read("is_in_pod"))
         self.diagnosis = DiagnosisService(Dependencies(settings=settings, **dependencies))
 
@@ -645,10 +658,15 @@ def run_check(command: str, *changes: Change) -> CheckReport:
     return _run("check", command, changes, record=True)
 
 
+def run_request(request: Callable[[DiagnosisService], Any], *changes: Change) -> Any:
+    """Call a method of the diagnosis on h1."""
+    clock = MockClock(autojump_threshold=0)
+    return trio.run(_ask_h1, request, changes, clock, clock=clock)
+
+
 def run_evaluation(*changes: Change) -> Evaluation:
     """Run the check of a round of notifications on h1."""
-    clock = MockClock(autojump_threshold=0)
-    return trio.run(_ask_h1, DiagnosisService.evaluate_network, changes, clock, clock=clock)
+    return run_request(DiagnosisService.evaluate_network, *changes)
 
 
 def run_trace(command: str, *changes: Change) -> TraceReport:

@@ -36,6 +36,7 @@ from weave.diagnosis.findings.paths.traffic import WaitingConnection
 from weave.diagnosis.findings.site_responses import HttpResponse
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.observations import NetworkObservations
+from weave.diagnosis.paths import dependencies
 from weave.model.addresses import ip_address
 from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 from weave.model.containers.runtime_containers import ContainerNetworking, RuntimeContainer, Unready
@@ -134,7 +135,7 @@ def test_a_failed_connection_is_the_only_root_cause(code: str, verdict: Severity
     [root] = (row for row in report["Findings"] if row["State"] in (BROKEN, WARNING) and not row["ExplainedBy"])
     assert (root, root["Code"]) == (report["Findings"][0], code)
     assert root["Cause"].startswith("blog/web on h2 does not reach blog/")
-    assert "read the log of that container" not in render_check(report)
+    assert not any(row["Remedy"] for row in report["Findings"] if row["ExplainedBy"])
 
 
 @pytest.mark.parametrize(
@@ -154,11 +155,38 @@ def test_a_500_behind_a_login_stays_a_warning_without_a_cause(rows: Sequence[dic
     assert problems == [("site-application-error", WARNING)]
 
 
-@pytest.mark.parametrize(("rows", "names_server"), [([flow(DB)], True), ([], False)])
-def test_a_failing_application_has_its_working_servers_as_suspects(rows: list, names_server: bool) -> None:
-    [finding] = check(FAILING, flows(*rows))["Findings"]
-    assert finding["Code"] == "site-application-error"
-    assert ("and of blog/db, which it reaches" in finding["Remedy"]) == names_server
+def test_a_failing_application_whose_servers_work_gets_no_guess() -> None:
+    [finding] = check(FAILING, flows(flow(DB)))["Findings"]
+    assert (finding["Code"], finding["Remedy"], finding["Container"]["ID"]) == ("site-application-error", "", "c2")
+
+
+def many_clients(count: int) -> list[Change]:
+    """Return clients of the cache that are in a restart loop."""
+    clients = [{**WEB, "ContainerID": f"w{number}", "Workload": f"app{number}/web"} for number in range(count)]
+    crashes = [
+        replace(crash(), cause=row["Workload"], container=ContainerRef(row["ContainerID"], "web", row["Workload"]))
+        for row in clients
+    ]
+    component = Component(name="docker", check=CheckInputs(findings=lambda: crashes))
+    return [h1(component=component), flows(*(flow(CACHE, client) for client in clients)), CACHE_IS_STOPPED]
+
+
+def test_a_stopped_server_with_twelve_clients_is_one_cause() -> None:
+    root, *symptoms = check(*many_clients(12))["Findings"]
+    assert (root["Code"], root["Container"]["ID"], root["ExplainedBy"]) == ("container-not-running", "c9", "")
+    assert [(row["ExplainedBy"], row["Fault"]) for row in symptoms] == [(root["Code"], root["Fault"])] * 12
+
+
+def test_the_walk_names_the_clients_that_it_has_not_followed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dependencies, "MAX_CLIENTS", 2)
+    [untested] = (row for row in check(*many_clients(3))["Findings"] if row["State"] == WARNING)
+    assert untested["Cause"].startswith("the path to some servers of app2/web on h1 was not tested")
+
+
+def test_a_client_that_has_sent_no_probes_is_not_tested(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dependencies, "MAX_CLIENTS_PER_SERVER", 0)
+    _, untested = check(FAILING, flows(flow(DB)))["Findings"]
+    assert untested["Cause"].startswith("the connection from 1 more client to blog/db was not tested")
 
 
 @pytest.mark.parametrize(("client", "first"), [(WEB, "server-gone"), (PREDECESSOR, "container-not-running")])

@@ -360,4 +360,5 @@ def test_a_response_that_is_too_large_keeps_its_faults() -> None:
     failed = IngressProbe("h2", NAME, fault=codes.SITE_PROXY_CLOSED.finding("h2", proxy="c1"))
     response = encode_ingress_probes([*[IngressProbe("h2", "a" * 250)] * 1000, failed])
     first, *_, last = decode_ingress_probes(response, "h2")
-    assert (first, bool(last.untested_reason), len(pack(response)) < MAX_BYTES) == (failed, True, True)
+    assert (first, last.fault and last.fault.code) == (failed, "host-not-checked")
+    assert len(pack(response)) < MAX_BYTES

@@ -85,15 +85,16 @@ def test_a_site_with_a_starting_and_a_drained_replica_causes_no_finding() -> Non
     assert check(site("up", "starting", "draining"))["Findings"] == []
 
 
-def test_a_site_beyond_the_time_limit_gets_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_site_beyond_the_time_limit_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(site_probes, "LAST_START_S", 0)
-    assert_checked("site-not-probed", OK, check(site("up")))
+    assert_checked("site-not-probed", WARNING, check(site("up")))
 
 
 def test_a_missing_proxy_is_reported_once_for_all_sites() -> None:
     sites = [SiteObservations(NAME, [codes.SITE_WITHOUT_PROXY.finding(name=NAME)])]
     missing = codes.SITE_PROXY_MISSING.finding("h1", workload="edge/traefik")
-    assert judge(NetworkObservations([missing], ["h1"], sites=sites)).findings == [missing]
+    [finding] = judge(NetworkObservations([missing], ["h1"], sites=sites)).findings
+    assert (finding.text, finding.sites) == (missing.text, {NAME})
 
 
 def test_a_missing_proxy_names_no_host() -> None:

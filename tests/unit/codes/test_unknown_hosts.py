@@ -32,7 +32,7 @@ def test_an_unknown_host_comes_first_and_keeps_its_proxy(cause: Finding, missing
     first, second = judge(NetworkObservations([missing, cause], ["h1"])).findings
     assert (first.code, severity_of(first)) == (cause.code, severity)
     assert second.remedy == "the containers of vps are unknown; restore vps first, and check again"
-    assert bool(second.explained_by) is (cause is DOCKER_STOPPED)
+    assert second.explained_by == cause.code
 
 
 def test_an_unknown_host_precedes_the_error_of_a_site() -> None:

@@ -191,6 +191,9 @@ class MemoryHost:
         self.world.on_check()
         return {"Findings": []}
 
+    def show_findings(self, findings: list) -> None:
+        self.world.events += [f"{self.name}: {finding['Code']}" for finding in findings]
+
     def upload(self, number: int, archive: bytes) -> None:
         self.world.tick()
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:

@@ -74,6 +74,9 @@ def weave(states, own, *arguments):
             return {row["Id"]: {"Reason": "", "HasFailed": False, "Ports": []} for row in own["containers"]}
         case ("replace", *_):
             return None
+        case ("check", "--quote") if own.get("quote"):
+            print(*(finding["Text"] for finding in json.load(sys.stdin)), own["quote"], sep="\n")
+            sys.exit()
         case ("check", *_):
             if arguments != ("check", "--json"):
                 log(" ".join(("weave", *arguments)))

@@ -469,6 +469,8 @@ def test_only_the_findings_of_this_project_fail_it(world: World) -> None:
     own = [{**finding, "Container": {"ID": web}}, {**finding, "Text": "rejected", "Affected": ["other", web]}]
     world.update("home", findings=own)
     assert "BROKEN site on vps: 502 [site-down]\nhome: BROKEN site on vps: rejected" in up(world, status=1)
+    world.update("home", quote="  log: FATAL")
+    assert "home: rejected\nhome:   log: FATAL" in up(world, status=1)
 
 
 def test_other_commands_reach_one_host_with_their_arguments_input_and_status(world: World) -> None:

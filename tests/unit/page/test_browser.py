@@ -11,6 +11,9 @@ import trio
 from tests.lab.browser import Page, browser
 from tests.unit.diagnosis.builders import check_report, finding
 from tests.unit.page.networks import NETWORKS, Network, crowded, denied, healthy, probes, served
+from weave.api import codes
+from weave.diagnosis.judge.verdict import build_report
+from weave.diagnosis.observations import NetworkObservations
 from weave.model.containers.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 
 pytestmark = pytest.mark.needs("chromium")
@@ -141,6 +144,19 @@ def test_the_fix_for_an_unreachable_host_does_not_name_the_local_host(page):
     with showing(page, NETWORKS["host-down"]()):
         page.shows("Fix: check that the host is up")
         assert "on h1" not in "".join(page.texts(".finding"))
+
+
+def test_a_cause_is_one_card_with_its_symptoms(page):
+    net = NETWORKS["host-down"]()
+    down = [kind.finding("h1", other_host="h3", peer="h3") for kind in (codes.PEER_DOWN, codes.PEER_UNREACHABLE)]
+
+    async def check(*_arguments, repair=True):
+        return build_report(NetworkObservations(down, ["h1"]))
+
+    net.check = check
+    with showing(page, net):
+        page.shows("Symptom: the router of h3 cannot be reached")
+        assert len(page.texts(".finding")) == 1
 
 
 def test_a_large_network_is_limited_on_the_map_and_complete_in_the_tables(page):

@@ -42,9 +42,3 @@ def basis_of(finding: Finding) -> Basis:
     """Return how a finding is known. A router of another version has reported a finding with an unknown code."""
     finding_type = finding_types_by_code().get(finding.code)
     return Basis.REPORTED if finding_type is None else finding_type.basis
-
-
-def symptoms_of(cause: Finding) -> tuple[str, ...]:
-    """Return the codes of the findings that a finding explains."""
-    finding_type = finding_types_by_code().get(cause.code)
-    return () if finding_type is None else finding_type.explains

@@ -1,6 +1,5 @@
 """The codes for the interfaces, addresses and sockets of containers."""
 
-from weave.api.codes.symptoms import CONTAINER_OUTAGES
 from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 SPOOFED_MAC = Risk(
@@ -34,11 +33,7 @@ PODS_NOT_ATTACHED = Failure(
     remedy="delete these pods, so that they are recreated on the weave network",
 )
 CONTAINER_NOT_RUNNING = Failure(
-    "container-not-running",
-    "container",
-    "the container {container} is stopped or restarting: {status}",
-    remedy="start the container; if it keeps exiting, read `docker logs {container}`",
-    explains=CONTAINER_OUTAGES,
+    "container-not-running", "container", "the container {container} is stopped or restarting: {status}"
 )
 STILL_STARTING = Note(
     "still-starting",
@@ -59,7 +54,6 @@ SERVER_UNREADY = Failure(
     "server-unready",
     "container",
     "the container {container} is {state}",
-    remedy="read its state with `docker inspect`, and its log",
     meaning="a failing container uses a server that is paused, or that fails its health check",
 )
 SERVER_MOVED = Failure(
@@ -132,7 +126,6 @@ ADDRESS_MISSING = Failure(
     fix_command="{nsenter}ip address add {address} dev {interface}",
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
-    explains=("route-rejects", "default-route-missing"),
 )
 TEMPORARY_ADDRESS = Risk(
     "temporary-address",
@@ -164,7 +157,6 @@ SERVER_NOT_ACCEPTING = Failure(
     "server-not-accepting",
     "service",
     "the process that listens on tcp/{port} in {container} is not accepting connections ({waiting} are queued)",
-    remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} connections were not accepted for two seconds",
     basis=Basis.MEASURED,
 )
@@ -172,7 +164,6 @@ SERVER_NOT_READING = Failure(
     "server-not-reading",
     "service",
     "the process that listens on udp/{port} in {container} is not reading its socket, and the receive queue is full",
-    remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} bytes were not read for two seconds",
     basis=Basis.MEASURED,
 )
@@ -180,7 +171,6 @@ REQUESTS_UNREAD = Risk(
     "requests-unread",
     "service",
     "the process that listens on tcp/{port} in {container} has accepted connections, but has not read their requests",
-    remedy="find out why its workers are blocked or leak sockets, or restart the process",
     evidence="{count} connections that their clients have closed are in CLOSE_WAIT with unread data",
     basis=Basis.MEASURED,
 )
@@ -289,7 +279,6 @@ CONTAINER_START_FAILED = Failure(
     "container",
     "Docker cannot start the container {container} in {networks}: {error}",
     remedy="correct that error and start the container again, or remove the container",
-    explains=CONTAINER_OUTAGES,
 )
 DOCKER_NETWORK_UNUSABLE = Failure(
     "docker-network-unusable",

@@ -1,6 +1,5 @@
 """The codes for the rules of other firewalls."""
 
-from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
 from weave.api.diagnosis.findings import Basis, Failure, Pass, Risk
 
 FIREWALL_LIMIT = Risk(
@@ -78,7 +77,6 @@ DNS_BLOCKED_ON_HOST = Risk(
     remedy="accept the queries",
     fix_command="{command}",
     basis=Basis.INFERRED,
-    explains=WEAVE_DNS_FAILURES,
     meaning="the host's firewall drops the queries of containers to weave DNS",
 )
 FIREWALL_NOT_CHECKED = Risk(

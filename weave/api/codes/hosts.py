@@ -1,6 +1,5 @@
 """The codes for a host's sysctls, routes, bridge ports, processes and disk."""
 
-from weave.api.codes.symptoms import HOST_TO_CONTAINER_FAILURES, LOST_LARGE_PACKETS, LOST_PROBES
 from weave.api.diagnosis.findings import Basis, Failure, Risk
 
 FORWARDING_DISABLED = Failure(
@@ -18,7 +17,6 @@ CONNTRACK_FULL = Failure(
     fix_command="sysctl -w net.netfilter.nf_conntrack_max={raised_limit}",
     is_safe_to_fix=True,
     basis=Basis.INFERRED,
-    explains=LOST_PROBES,
 )
 CONNTRACK_TIMEOUT_SHORT = Risk(
     "conntrack-timeout-short",
@@ -35,7 +33,6 @@ CONTAINERS_MISROUTED = Risk(
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
     basis=Basis.INFERRED,
-    explains=HOST_TO_CONTAINER_FAILURES,
 )
 CONTAINERS_UNROUTABLE = Risk(
     "containers-unroutable",
@@ -44,7 +41,6 @@ CONTAINERS_UNROUTABLE = Risk(
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
     basis=Basis.INFERRED,
-    explains=HOST_TO_CONTAINER_FAILURES,
 )
 VXLAN_SOURCE_MISMATCH = Risk(
     "vxlan-source-mismatch",
@@ -63,7 +59,6 @@ UNDERLAY_MTU_TOO_SMALL = Risk(
     fix_command="ip link set {device} mtu {needed}",
     router_option="--mtu",
     basis=Basis.INFERRED,
-    explains=LOST_LARGE_PACKETS,
 )
 PEER_UNROUTABLE = Failure(
     "peer-unroutable",
@@ -132,7 +127,6 @@ NPC_STOPPED = Failure(
     "policy",
     "weave-npc is not running on this host, so policy changes have no effect and new containers stay blocked",
     remedy="start weave-npc",
-    explains=("not-admitted",),
 )
 PROCESS_STOPPED = Failure(
     "process-stopped",

@@ -98,13 +98,12 @@ SITE_BACKEND_UNRESPONSIVE = Failure(
     "site-backend-unresponsive",
     "sites",
     "{url} fails between the proxy {proxy} and {backend}: {error}",
-    remedy="read the log of that container, and check the port and the scheme in its labels",
+    remedy="check the port and the scheme in its labels",
     basis=Basis.MEASURED,
 )
 SITE_APPLICATION_ERROR = Failure(
     "site-application-error",
     "sites",
     "the application in {backend} answers the requests for {name} with {response}",
-    remedy="read the log of that container",
     basis=Basis.MEASURED,
 )

@@ -1,11 +1,5 @@
 """The codes for peers, links and the underlay network."""
 
-from weave.api.codes.symptoms import (
-    ABSENT_HOST_SYMPTOMS,
-    ABSENT_ROUTER_SYMPTOMS,
-    DEAD_LINK_SYMPTOMS,
-    UNREACHABLE_ROUTER_SYMPTOMS,
-)
 from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 ROUTER_STARTING = Risk(
@@ -26,21 +20,18 @@ MESH_ISOLATED = Failure(
     "mesh",
     "this host cannot reach any peer",
     remedy="check that the other routers are running and that TCP {port} is open",
-    explains=UNREACHABLE_ROUTER_SYMPTOMS,
 )
 PEER_UNREACHABLE = Failure(
     "peer-unreachable",
     "mesh",
     "the router of {peer} cannot be reached",
     remedy="check that the host is up and reachable, and start its router",
-    explains=UNREACHABLE_ROUTER_SYMPTOMS,
 )
 PEER_DOWN = Note(
     "peer-down",
     "mesh",
     "{peer} may be off, or has lost its network: neither its router nor its containers answer",
     remedy="check that {peer} is powered on and connected",
-    explains=ABSENT_HOST_SYMPTOMS,
 )
 PEER_REPLACED = Failure(
     "peer-replaced",
@@ -48,21 +39,18 @@ PEER_REPLACED = Failure(
     "{peer} is connected with a new identity, and its former peer {name} has not been removed",
     remedy="if the former peer is another machine, start it; if you have rebuilt {peer}, remove that peer",
     fix_command="weave rmpeer {name}",
-    explains=UNREACHABLE_ROUTER_SYMPTOMS,
 )
 PEER_RESTARTING = Note(
     "peer-restarting",
     "mesh",
     "the router of {peer} has announced a restart",
     remedy="if the router is not back within a minute, read `weave logs` on {peer}",
-    explains=ABSENT_ROUTER_SYMPTOMS,
 )
 PEER_STOPPED = Note(
     "peer-stopped",
     "mesh",
     "the router of {peer} was stopped",
     remedy="power on {peer} if it is off, or start the router on {peer}",
-    explains=ABSENT_ROUTER_SYMPTOMS,
 )
 PEER_TUNNEL_ONLY = Note(
     "peer-tunnel-only", "mesh", "the containers of {peer} answer through the tunnel, and keep getting traffic"
@@ -72,7 +60,6 @@ LAN_UNREACHABLE = Note(
     "mesh",
     "this host is isolated: no gateway or neighbour on its LAN answers",
     remedy="check the NIC and the switch port of this host",
-    explains=ABSENT_HOST_SYMPTOMS,
 )
 RANGE_OWNER_UNREACHABLE = Failure(
     "range-owner-unreachable",
@@ -184,7 +171,6 @@ LINK_NO_REPLY = Failure(
     "link",
     "no reply from {peer} on UDP {port}",
     remedy="allow UDP {port} on both hosts, and check the network between them",
-    explains=DEAD_LINK_SYMPTOMS,
 )
 DNS_NO_UPSTREAM = Risk(
     "dns-no-upstream",
@@ -194,7 +180,6 @@ DNS_NO_UPSTREAM = Risk(
     "file with --resolv-conf",
     router_option="--resolv-conf",
     basis=Basis.INFERRED,
-    explains=("dns-query-rejected",),
 )
 ROUTER_UNRESPONSIVE = Risk(
     "router-unresponsive",
@@ -288,7 +273,6 @@ DNS_DOMAIN_MISMATCH = Risk(
     remedy="start both routers with the same --dns-domain",
     router_option="--dns-domain",
     basis=Basis.INFERRED,
-    explains=("dns-no-record", "dns-query-rejected"),
 )
 PATH_FLAPPING = Failure(
     "path-flapping",

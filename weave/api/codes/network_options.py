@@ -58,14 +58,6 @@ RUNTIME_UNRESPONSIVE = Risk(
     "container",
     "Docker is stopped or does not respond, so the containers of this host are down or unknown",
     remedy="start Docker, or read its log; if this host no longer uses Docker, run `weave config set docker off`",
-    explains=(
-        "service-empty",
-        "site-proxy-missing",
-        "site-without-proxy",
-        "selector-unmatched",
-        "published-port-dead",
-        "server-gone",
-    ),
 )
 DOCKER_HAIRPIN_BLOCKED = Risk(
     "docker-hairpin-blocked",

@@ -154,7 +154,6 @@ ROUTE_REJECTS = Failure(
     remedy="restore the route, or remove the rule. To test the route, run",
     fix_command="{command}",
     basis=Basis.INFERRED,
-    explains=("dns-server-unroutable",),
 )
 ROUTE_CONFLICT = Failure(
     "route-conflict",
@@ -245,7 +244,6 @@ LOOPBACK_OF_CLIENT = Risk(
     "{address} is the loopback address of {container} itself, not of its host or of another container",
     remedy="connect to the name of the server's container, or to an address of the host",
     basis=Basis.INFERRED,
-    explains=("connection-refused",),
 )
 ADDRESS_EXTERNAL = Pass(
     "address-external", "address", "{address} is outside the weave network; the path beyond the gateway is not traced"

@@ -219,7 +219,6 @@ POLICY_SET_UNKNOWN = Failure(
     "state",
     remedy="connect this host to another host of the network; after the loss of all hosts, restore each missing host, "
     "or remove it with `weave rmpeer`; to run without policy, run `weave-npc --wipe`",
-    explains=("npc-not-enforcing",),
 )
 POLICY_SET_NOT_ENFORCED = Failure(
     "policy-set-not-enforced",

@@ -99,7 +99,6 @@ EPHEMERAL_PORTS_EXHAUSTED = Failure(
     remedy="close connections in the container, or widen its port range",
     fix_command="{nsenter}sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
     basis=Basis.MEASURED,
-    explains=("dns-server-down",),
 )
 PROBES_FAILED = Failure(
     "probes-failed",

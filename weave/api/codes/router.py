@@ -1,6 +1,5 @@
 """The codes for the warnings of the router's components."""
 
-from weave.api.codes.symptoms import WEAVE_DNS_FAILURES
 from weave.api.diagnosis.findings import Failure, Risk
 
 RECONCILE_FAILED = Failure(
@@ -55,15 +54,11 @@ LABELS_UNKNOWN = Failure(
 RANGE_OVERLAPS_ROUTE = Risk(
     "range-overlaps-route", "router", "{message}", meaning="a route of the host overlaps the allocation range"
 )
-SLEEVE_FAILED = Risk(
-    "sleeve-failed", "router", "{message}", explains=("link-down", "no-link"), meaning="the sleeve process cannot run"
-)
+SLEEVE_FAILED = Risk("sleeve-failed", "router", "{message}", meaning="the sleeve process cannot run")
 DIRECT_ROUTING_FAILED = Risk(
     "direct-routing-failed", "router", "{message}", meaning="the kernel refuses the rules for --direct-subnets"
 )
-DNS_NOT_LISTENING = Risk(
-    "dns-not-listening", "router", "{message}", explains=WEAVE_DNS_FAILURES, meaning="weave DNS cannot bind an address"
-)
+DNS_NOT_LISTENING = Risk("dns-not-listening", "router", "{message}", meaning="weave DNS cannot bind an address")
 SECOND_ROUTER = Risk(
     "second-router",
     "router",

@@ -164,7 +164,6 @@ SERVICE_IN_OTHER_SUBNET = Failure(
     "the service {service} has no {missing} in the client's subnet ({subnets}), and subnets are isolated",
     remedy="attach the client to the subnet of the backends, or add backends and a service IP (`--address "
     "net:SUBNET`) in the client's subnet",
-    explains=("networks-isolated",),
 )
 SERVICE_EMPTY = Risk(
     "service-empty",

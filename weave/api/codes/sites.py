@@ -1,6 +1,5 @@
 """The codes for sites. No message has the value of a label, which may be a secret."""
 
-from weave.api.codes.symptoms import ROUTING_OUTAGES
 from weave.api.diagnosis.findings import Basis, Failure, Note, Risk
 
 SITE_LABEL_INVALID = Risk(
@@ -8,14 +7,12 @@ SITE_LABEL_INVALID = Risk(
     "sites",
     "the proxies ignore container {container}: {error}",
     remedy="correct the labels, and create the container again",
-    explains=ROUTING_OUTAGES,
 )
 SITE_NOT_ALLOWED = Risk(
     "site-not-allowed",
     "sites",
     "the {name} of container {container} is ignored, because it {reason}",
     remedy="if you trust the container, run `weave sites allow {workload}`",
-    explains=ROUTING_OUTAGES,
 )
 SITE_NAME_TAKEN = Risk(
     "site-name-taken",
@@ -23,14 +20,12 @@ SITE_NAME_TAKEN = Risk(
     "container {container} does not get {name}, which belongs to the project {owner}",
     remedy="to serve both projects, run `weave sites share {name} {projects}`; to move the name, stop that project's "
     "containers and run `weave sites release {owner}`",
-    explains=ROUTING_OUTAGES,
 )
 SITE_ENTRY_POINT_TAKEN = Risk(
     "site-entry-point-taken",
     "sites",
     "container {container} does not get the entry point {name}, because the project {owner} has it",
     remedy="use another entry point, or stop that project's containers and run `weave sites release {owner}`",
-    explains=ROUTING_OUTAGES,
 )
 SITE_RULE_NARROWED = Risk(
     "site-rule-narrowed",
@@ -62,7 +57,6 @@ SITE_REFERENCE_MISSING = Risk(
     "sites",
     "the {name} of container {container} uses the {reference}, which no container defines",
     remedy="start the container that defines it, or append its provider, as in NAME@file",
-    explains=ROUTING_OUTAGES,
 )
 SITE_REFERENCE_OWNER_DOWN = Risk(
     "site-reference-owner-down",
@@ -70,7 +64,6 @@ SITE_REFERENCE_OWNER_DOWN = Risk(
     "the {name} of container {container} uses the {reference} of the project {owner}, in which no running container "
     "defines it",
     remedy="start {owner}; to use the definition of the project {other} instead, run `weave sites release {owner}`",
-    explains=ROUTING_OUTAGES,
 )
 SITE_REFERENCE_AMBIGUOUS = Risk(
     "site-reference-ambiguous",
@@ -84,7 +77,6 @@ SITE_TLS_OPTIONS_DIFFER = Risk(
     "the {router} of container {container} is ignored, because another project has other TLS options for {name}, and "
     "Traefik would apply neither",
     remedy="give all routers of {name} the same tls.options, or different entry points",
-    explains=ROUTING_OUTAGES,
 )
 SITE_PATHS_CLOSED = Risk(
     "site-paths-closed",
@@ -137,14 +129,8 @@ SITE_NO_SHARED_NETWORK = Risk(
     "sites",
     "container {container} shares no weave network with a proxy",
     remedy="add the container to the proxy's network",
-    explains=ROUTING_OUTAGES,
 )
-SITE_PROXY_RESTARTING = Failure(
-    "site-proxy-restarting",
-    "sites",
-    "the proxy {container} has exited, and is restarting",
-    remedy="read `docker logs {container}`",
-)
+SITE_PROXY_RESTARTING = Failure("site-proxy-restarting", "sites", "the proxy {container} has exited, and is restarting")
 SITE_PROXY_MISSING = Failure(
     "site-proxy-missing",
     "sites",
@@ -170,12 +156,7 @@ SITE_UPSTREAM_UNRESPONSIVE = Risk(
     remedy="repeat `weave sites domain add` with an --upstream that is reachable, and does not forward the domain to "
     "weave",
 )
-SITE_DOWN = Failure(
-    "site-down",
-    "sites",
-    "no container serves {name}: {states}",
-    remedy="start a healthy container, or fix the other findings",
-)
+SITE_DOWN = Failure("site-down", "sites", "no container serves {name}: {states}")
 SITE_BACKEND_DOWN = Risk("site-backend-down", "sites", "container {container} of {name} is {state}")
 SITE_WITHOUT_PROXY = Failure(
     "site-without-proxy",
@@ -190,7 +171,7 @@ SITE_PROBE_FAILED = Failure(
     remedy="check that the container listens on the site's port, and that network policy admits the proxy",
     basis=Basis.MEASURED,
 )
-SITE_NOT_PROBED = Note(
+SITE_NOT_PROBED = Risk(
     "site-not-probed",
     "sites",
     "{name} was not probed, because the other sites used up the time of the check",

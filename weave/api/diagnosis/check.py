@@ -80,6 +80,8 @@ class FindingReport(TypedDict):
     """The rule that has decided `State`; empty if the finding has the default severity of its code."""
     ExplainedBy: NotRequired[str]
     """The code of the finding that is the root cause of this finding; empty for a root cause."""
+    Fault: NotRequired[int]
+    """A number that a root cause shares with its symptoms. It has a meaning only within one report."""
     Starting: NotRequired[bool]
     """Present and true if the finding is about something that is starting or restarting, for `weave check --wait`."""
 

@@ -7,7 +7,7 @@ a finding, and never reads its messages. `weave.api.codes` has the type of each 
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import ClassVar, Literal
 
@@ -30,6 +30,7 @@ class Qualifier(StrEnum):
 
     STARTING = "starting"
     STOPPED = "stopped"
+    WORKED_BEFORE = "worked-before"
     PROBES_FILTERED = "probes-filtered"
     ROUTER_SILENT = "router-silent"
     PORT_NOT_SPECIFIED = "port-not-specified"
@@ -167,7 +168,13 @@ class Finding:
     affected_ids: frozenset[str] = frozenset()
     """The containers whose labels, sites, services or ports the finding is about. They need not fail requests."""
     subject: Subject = NETWORK
-    """The judge derives the subject from `container`, `affected_ids`, `host` and `other_host`."""
+    """Unless the collector sets the subject, `Directory` derives it from the finding's containers and hosts."""
+    path_hosts: frozenset[str] = frozenset()
+    """The hosts that lost probes have passed, or should have passed."""
+    sites: frozenset[str] = frozenset()
+    """The host names of the sites that fail for their visitors."""
+    fault: int = field(default=0, compare=False)
+    """The number that a root cause shares with its symptoms in one result; 0 until the judge has linked them."""
 
     @property
     def text(self) -> str:
@@ -199,6 +206,14 @@ class Finding:
     def affecting(self, *container_ids: str) -> Finding:
         """Return this finding, which is also about these containers. An empty ID is ignored."""
         return replace(self, affected_ids=self.affected_ids.union(filter(None, container_ids)))
+
+    def with_evidence(self, symptom: Finding) -> Finding:
+        """Return this finding, with the message of a symptom as its evidence."""
+        return replace(self, evidence=symptom.cause)
+
+    def without_fix(self) -> Finding:
+        """Return this finding without its remedy and its command."""
+        return replace(self, remedy="", fix_command="", is_safe_to_fix=False)
 
     def reported_by(self, host: str) -> Finding:
         """Return this finding as one of `host`. If it is about another host, the cause and the fix name that host."""
@@ -240,8 +255,6 @@ class FindingType:
     router_option: str = ""
     """The option of the router that the remedy advises to change, such as `--mtu`."""
     basis: Basis = Basis.REPORTED
-    explains: tuple[str, ...] = ()
-    """The codes of the symptoms that a finding of this type causes on the same host, link or path."""
     meaning: str = ""
     """The description for the reference, if `cause` is only a placeholder for a message."""
 

@@ -30,6 +30,7 @@ class Rule(NamedTuple):
 RULES: Final = (
     Rule(Qualifier.STARTING, WARNING, "The container has just started, or is in the start period of its health check."),
     Rule(Qualifier.STOPPED, WARNING, "What has failed is stopped, drained or scaled to zero."),
+    Rule(Qualifier.WORKED_BEFORE, BROKEN, "Clients have reached the port of a proxy before, and no longer reach it."),
     Rule(
         Qualifier.PROBES_FILTERED,
         WARNING,

@@ -4,14 +4,19 @@ Collectors name a host by its unique nickname. `Directory` is the only place tha
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
-from weave.api.diagnosis.findings import NETWORK, ContainerRef, Finding, Scope, Subject
+from weave.api import codes
+from weave.api.diagnosis.findings import ContainerRef, Finding, Scope, Subject
 from weave.api.monitoring.workloads import compose_workload_of
 from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import Report
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.model.names import PeerName
+
+UNREACHABLE_HOSTS = (codes.MESH_ISOLATED, codes.PEER_UNREACHABLE, codes.RANGE_OWNER_UNREACHABLE)
+PEER_STATES = (codes.PEER_DOWN, codes.PEER_STOPPED, codes.PEER_RESTARTING)
+"""What presence knows about an unreachable host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,31 +28,39 @@ class Directory:
     workloads: Mapping[str, Subject] = field(default_factory=dict)
     """By container ID."""
 
-    def assign_subjects(self, findings: Iterable[Finding]) -> list[Finding]:
-        """Return the findings, each with a subject."""
-        return [
-            replace(finding, subject=self.subject_of(finding)) if finding.subject == NETWORK else finding
-            for finding in findings
-        ]
+    def peer_of(self, nickname: str) -> PeerName:
+        """Return the identity of a host. In the check of one target, which has no directory, that is the nickname."""
+        return self.peers.get(nickname, PeerName(nickname))
+
+    def peers_of_containers(self, container_ids: Iterable[str]) -> frozenset[PeerName]:
+        """Return the hosts of those containers that are known."""
+        return frozenset(self.workloads[id_].peer for id_ in container_ids if id_ in self.workloads)
 
     def subject_of(self, finding: Finding) -> Subject:
         """Return the workload that a finding is about, or else its link or its host."""
-        peer = self.peers.get(finding.host)
+        peer, other = (self._known_peer_of(nickname) for nickname in (finding.host, finding.other_host))
+        if other and finding.has_code(*UNREACHABLE_HOSTS, *PEER_STATES, codes.PEER_REPLACED):
+            return Subject(Scope.REACHABILITY, other)
+        if finding.has_code(codes.ROUTER_UNRESPONSIVE):
+            return Subject(Scope.REACHABILITY, peer)
         if finding.container is not None and (workload := self._workload_of(finding.container, peer)) is not None:
             return workload
-        other = self.peers.get(finding.other_host)
-        if peer is not None and other is not None and other != peer:  # either end may report the fault of a link
+        if peer and other and other != peer:  # either end may report the fault of a link
             return Subject(Scope.LINK, min(peer, other), max(peer, other))
         affected = {self.workloads[id_] for id_ in finding.affected_ids if id_ in self.workloads}
-        if affected and (peer is None or len({workload.name for workload in affected}) == 1):
+        if affected and (not peer or len({workload.name for workload in affected}) == 1):
             return min(affected)
-        return NETWORK if peer is None else Subject(Scope.HOST, peer)
+        return Subject(Scope.HOST, peer)
 
-    def _workload_of(self, container: ContainerRef, peer: PeerName | None) -> Subject | None:
+    def _known_peer_of(self, nickname: str) -> PeerName:
+        """Return no peer for an unknown host, so that its finding opens an incident of the network."""
+        return self.peers.get(nickname, PeerName("")) if self.peers else PeerName(nickname)
+
+    def _workload_of(self, container: ContainerRef, peer: PeerName) -> Subject | None:
         known = self.workloads.get(container.container_id)
         if known is not None:
             return Subject.of_workload(known.peer, container.workload or known.name)
-        return None if peer is None else Subject.of_workload(peer, container.workload or container.name)
+        return Subject.of_workload(peer, container.workload or container.name) if peer else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,21 +6,30 @@
 from collections.abc import Collection, Iterable, Sequence
 
 from weave.api.diagnosis.check import LABELS, CheckReport, FindingReport, PathCheckReport, ProbeHopReport
+from weave.api.diagnosis.quotes import Quotes, assign_quotes
 from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.api.diagnosis.trace import DIRECTIONS, TraceReport, format_endpoint
 from weave.model.addresses import is_address
 
 
-def render_check(report: CheckReport) -> str:
+def render_check(report: CheckReport, quotes: Quotes | None = None) -> str:
     """Render the findings and the probe results as text. The first line is the worst finding, or else the verdict."""
     state, text = report["Verdict"]["State"], report["Verdict"]["Text"]
-    lines = [*map(format_finding, report["Findings"])]
+    lines = format_findings(report["Findings"], quotes or {})
     if not any(finding["State"] in (BROKEN, WARNING) for finding in report["Findings"]):
         lines.insert(0, f"ok: {text}" if state == OK else f"{LABELS[state]} {text}")
     elif state == WARNING and report["Summary"]:
         lines.append(f"summary: {report['Summary']}")
     lines += [text for path in report["Paths"] for text in format_probe_results(path)]
     return "".join(f"{text}\n" for text in lines)
+
+
+def format_findings(findings: Sequence[FindingReport], quotes: Quotes) -> list[str]:
+    """Return one line for each finding, followed by the indented quotes of its container."""
+    lines = []
+    for finding, own in zip(findings, assign_quotes(findings, quotes), strict=True):
+        lines += [format_finding(finding), *(f"  {source}: {text}" for source, text in own)]
+    return lines
 
 
 def format_finding(finding: FindingReport) -> str:

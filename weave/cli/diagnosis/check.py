@@ -2,22 +2,26 @@
 
 import io
 import json
+import math
+import os
 import shlex
 import subprocess
+import sys
 import tarfile
 import time
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import cast
 
 import click
 
 from weave.api.codes import advised_router_option
-from weave.api.diagnosis.check import CheckReport, is_healthy
+from weave.api.diagnosis.check import CheckReport, FindingReport, is_healthy
 from weave.api.diagnosis.findings import Qualifier, join_cause_and_fix
+from weave.api.diagnosis.quotes import MAX_CONTAINERS, Quote, Quotes, list_failing_containers
 from weave.api.diagnosis.severity import WARNING
-from weave.api.text.check import render_check
+from weave.api.text.check import format_findings, render_check
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options
 from weave.cli.diagnosis.check_page import render_page
@@ -28,7 +32,7 @@ from weave.cli.watch import watch_page
 from weave.diagnosis.gather.bundle import collect_bundle_files
 from weave.diagnosis.judge.verdict import build_report
 from weave.diagnosis.recording import parse_observations
-from weave.errors import LocalError
+from weave.errors import LocalError, WeaveError
 from weave.model.durations import parse_duration
 from weave.system.progress import show_progress
 
@@ -151,6 +155,13 @@ _VERBOSE = click.option(
     metavar="FILE",
     help="Evaluate the observations in an archive of --save, without a router.",
 )
+@click.option(
+    "--accept",
+    "closed_port",
+    metavar="HOST:PORT",
+    help="Accept that you have closed the port of a proxy to clients that had reached it.",
+)
+@click.option("--quote", "is_quoting", is_flag=True, hidden=True)
 @_VERBOSE
 @with_output_options
 def check(
@@ -162,6 +173,8 @@ def check(
     archive: Path | None,
     is_fixing: bool,
     bundle: Path | None,
+    closed_port: str | None,
+    is_quoting: bool,
     is_verbose: bool,
     as_json: bool,
 ) -> None:
@@ -174,6 +187,15 @@ def check(
 
     With one argument, a host name of `weave sites`, the check requests the site through each proxy.
     """
+    if is_quoting:
+        _print_findings_with_quotes()
+        return
+    if closed_port is not None:
+        if source is not None or is_watching or is_fixing or as_json or any((wait, archive, bundle)):
+            raise click.UsageError("--accept cannot be combined with FROM and TO, or with other options")
+        router_client().request_json("POST", "check", "accept", body={"port": closed_port})
+        click.echo(f"accepted: {closed_port} is no error until it has been open again")
+        return
     if is_watching and (as_json or archive is not None):
         raise click.UsageError("--watch cannot be combined with JSON output or --save")
     if is_fixing and (as_json or is_watching or archive is not None):
@@ -186,13 +208,12 @@ def check(
     if bundle is not None:
         if source is not None or is_watching or is_fixing or archive is not None:
             raise click.UsageError("--replay cannot be combined with FROM and TO, --watch, --fix or --save")
-        _print_check_report(_replay_support_bundle(bundle), as_json=as_json, is_verbose=is_verbose)
+        _print_check_report(_replay_support_bundle(bundle), None, as_json=as_json, is_verbose=is_verbose)
         return
     if is_watching:
-        watch_page(
-            "weave check", lambda: _render_check_report(_run_check(source, destination, port), is_verbose=is_verbose)
-        )
+        watch_page("weave check", lambda: _run_and_render_check(source, destination, port, is_verbose=is_verbose))
         return
+    started_at = time.monotonic()
     report = _run_check_with_progress(source, destination, port, record=archive is not None)
     has_safe_fix = any(finding["Safe"] for finding in report["Findings"])
     if is_fixing and (has_safe_fix or not is_healthy(report)) and prompt_and_run_fixes(report):
@@ -200,7 +221,7 @@ def check(
     if archive is not None:
         _save_support_bundle(archive, report)
         return
-    _print_check_report(report, as_json=as_json, is_verbose=is_verbose)
+    _print_check_report(report, started_at, as_json=as_json, is_verbose=is_verbose)
 
 
 @click.command(epilog="Example: weave ping shop/web shop/db")
@@ -221,7 +242,9 @@ def ping(endpoints: tuple[str, ...], is_verbose: bool, as_json: bool) -> None:
     if len(endpoints) > 2:
         raise click.UsageError("specify TO, or FROM and TO; to probe a port, run `weave check FROM TO PORT`")
     source, destination = ("host", *endpoints)[-2:]
-    _print_check_report(_run_check_with_progress(source, destination, "icmp"), as_json=as_json, is_verbose=is_verbose)
+    _print_check_report(
+        _run_check_with_progress(source, destination, "icmp"), None, as_json=as_json, is_verbose=is_verbose
+    )
 
 
 def _check_until_started(
@@ -232,6 +255,7 @@ def _check_until_started(
     with show_progress("waiting", in_pipe=False):
         while True:
             time.sleep(WAIT_INTERVAL_S)
+            started_at = time.monotonic()
             report = _run_check(source, destination, port)
             starting = [
                 row for row in report["Findings"] if row.get("Starting") or row.get("Rule") == Qualifier.STARTING
@@ -243,17 +267,17 @@ def _check_until_started(
     for row in starting:
         where = f" on {row['Host']}" if row["Host"] else ""
         click.echo(f"still starting after {wait}{where}: {row['Cause']} [{row['Code']}]", err=True)
-    _print_check_report(report, as_json=as_json, is_verbose=is_verbose)
+    _print_check_report(report, started_at, as_json=as_json, is_verbose=is_verbose)
     if starting:
         raise click.exceptions.Exit(1)
 
 
-def _print_check_report(report: CheckReport, *, as_json: bool, is_verbose: bool) -> None:
-    """Print the result of a check; exit with status 1 if something is broken."""
+def _print_check_report(report: CheckReport, started_at: float | None, *, as_json: bool, is_verbose: bool) -> None:
+    """Print the result of a check, with quotes if it has a start time; exit with status 1 if something is broken."""
     if as_json:
         print_json(report)
     else:
-        click.echo(_render_check_report(report, is_verbose=is_verbose), nl=False)
+        click.echo(_render_check_report(report, started_at, is_verbose=is_verbose), nl=False)
         for hint in dict.fromkeys(
             filter(None, (router_option_hint(advised_router_option(finding["Code"])) for finding in report["Findings"]))
         ):
@@ -262,10 +286,44 @@ def _print_check_report(report: CheckReport, *, as_json: bool, is_verbose: bool)
         raise click.exceptions.Exit(1)
 
 
-def _render_check_report(report: CheckReport, *, is_verbose: bool) -> str:
+def _run_and_render_check(source: str | None, destination: str | None, port: str | None, *, is_verbose: bool) -> str:
+    started_at = time.monotonic()
+    return _render_check_report(_run_check(source, destination, port), started_at, is_verbose=is_verbose)
+
+
+def _render_check_report(report: CheckReport, started_at: float | None, *, is_verbose: bool) -> str:
     """Format a check result: as a page on a terminal, otherwise as one line per finding."""
+    quoted = [row for row in report["Findings"] if is_verbose or not row.get("ExplainedBy")]
+    quotes = {} if started_at is None else _fetch_quotes(quoted, time.monotonic() - started_at)
     screen = detect_terminal()
-    return render_check(report) if screen is None else render_page(report, screen, is_verbose=is_verbose)
+    return (
+        render_check(report, quotes) if screen is None else render_page(report, screen, quotes, is_verbose=is_verbose)
+    )
+
+
+def _print_findings_with_quotes() -> None:
+    """Print the findings of `weave check --json` that `weave compose` has selected, and passes on stdin."""
+    try:
+        findings = json.load(sys.stdin)
+        lines = format_findings(findings, _fetch_quotes(findings, 0))
+    except (ValueError, LookupError, TypeError) as exc:
+        raise LocalError(f"--quote needs a JSON list of findings on stdin: {exc!r}") from exc
+    click.echo("\n".join(lines))
+
+
+def _fetch_quotes(findings: Sequence[FindingReport], age_s: float) -> Quotes:
+    """Return what the runtimes know about the failing containers. Only root may read their logs."""
+    containers = [*dict.fromkeys(id_ for finding in findings for id_ in list_failing_containers(finding))]
+    if not containers or os.geteuid() != 0:
+        return {}
+    query: dict[str, str | list[str]] = {"container": containers[:MAX_CONTAINERS], "age": str(math.ceil(age_s))}
+    try:
+        response = router_client().request_json("GET", "check", "quotes", query=query)
+    except WeaveError as exc:  # the findings matter more
+        click.echo(f"cannot quote the failing containers: {exc}", err=True)
+        return {}
+    lines_by_container = cast("dict[str, list[list[str]]]", response)
+    return {container: [Quote(*line) for line in lines] for container, lines in lines_by_container.items()}
 
 
 def _run_check_with_progress(

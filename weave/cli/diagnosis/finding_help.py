@@ -7,6 +7,7 @@ from weave.api.diagnosis.findings import Basis, FindingType, join_cause_and_fix
 from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING, default_severity
 from weave.cli.diagnosis.explanations import EXPLANATIONS
 from weave.cli.tables import Terminal
+from weave.diagnosis.judge.fault_table import list_symptoms
 
 _OPTIONAL_FIELD = re.compile(r"\{nsenter\}|(?<=[\w}])(?<!IPv)\{\w+\}")
 """A prefix or a suffix that may be empty."""
@@ -58,7 +59,7 @@ def explain_code(code: str) -> str:
         "fix": "" if explanation or _INCOMPLETE_REMEDY.search(finding_type.remedy) else finding_type.remedy,
         "severity": f"{_SEVERITIES[default_severity(code)]}, unless `weave check --verbose` names a rule",
         "basis": _BASES[finding_type.basis],
-        "explains": ", ".join(finding_type.explains),
+        "explains": ", ".join(list_symptoms(code)),
         "manual": f"docs/{page}",
     }
     lines = [code]

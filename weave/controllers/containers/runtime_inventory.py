@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Collection, Mapping, Sequence
 from pathlib import Path
 
 from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.quotes import Quote
 from weave.hooks import Hook, QueryHook
 from weave.model.containers.bridge_services import BridgeServices
 from weave.model.containers.labels import Labels
@@ -27,6 +28,8 @@ class RuntimeInventory:
         self.container_sources = QueryHook[[], Awaitable[Sequence[RuntimeContainer]]]()
         self.detail_sources = QueryHook[[], Awaitable[Sequence[ContainerDetails]]]()
         self.failure_sources = QueryHook[[], Awaitable[Sequence[Finding]]]()
+        self.quote_sources = QueryHook[[str, float], Awaitable[Sequence[Quote]]]()
+        """A source takes a container's id and the age of a check, and has no quotes for another runtime's container."""
         self.label_sources = QueryHook[[str, Path], Awaitable[Labels]]()
         """A source takes a container's id and network namespace, and returns None for another runtime's container."""
         self.reverse_proxy_sources = QueryHook[[], Collection[str]]()
@@ -58,6 +61,10 @@ class RuntimeInventory:
     async def list_failures(self) -> list[Finding]:
         """Return the findings about unusable networks, and about containers that could not start."""
         return await _collect(self.failure_sources)
+
+    async def quote_container(self, container: str, age_s: float) -> list[Quote]:
+        """Return the state and the log of a container, which may have secrets; nothing if it is not on this host."""
+        return [line for pending in self.quote_sources.all_results(container, age_s) for line in await pending]
 
     async def read_labels(self, container: str, netns: Path) -> Labels:
         """Return the labels of a container whose runtime passes no labels to CNI plugins; otherwise no labels."""

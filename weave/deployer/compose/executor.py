@@ -12,7 +12,6 @@ import click
 
 from weave.api.diagnosis.check import CheckReport
 from weave.api.diagnosis.severity import BROKEN
-from weave.api.text.check import format_finding
 from weave.deployer.compose.data import moves
 from weave.deployer.compose.data.mover import Mover
 from weave.deployer.compose.data.moves import Move
@@ -332,7 +331,7 @@ def list_checked_ids(plan: Plan, states: Mapping[str, HostState]) -> set[str]:
 def report_check(host: ProjectHost, report: CheckReport, container_ids: set[str]) -> bool:
     """Print the findings about some containers, and return whether the containers pass."""
     findings = health.select_findings(report, container_ids)
-    host.ssh.say("\n".join(map(format_finding, findings)))
+    host.show_findings(findings)
     if any(map(health.fails_deployment, findings)):
         return False
     if any(finding["State"] == BROKEN for finding in report["Findings"]):

@@ -25,8 +25,10 @@ from dataclasses import replace
 from itertools import batched
 from typing import Any
 
-from weave.api.diagnosis.check import CheckReport
+from weave.api.diagnosis.check import CheckReport, FindingReport
+from weave.api.diagnosis.quotes import list_failing_containers
 from weave.api.replacements import Phase
+from weave.api.text.check import format_finding
 from weave.api.traffic.sites import ProxyReport
 from weave.deployer.compose.data.data_guard import is_host_path
 from weave.deployer.compose.data.storage import Disk
@@ -245,6 +247,15 @@ class ProjectHost:
             self.ssh.require_success(step, result)
         report: CheckReport = self.ssh.parse_json(step, result.stdout)
         return report
+
+    def show_findings(self, findings: Sequence[FindingReport]) -> None:
+        """Print findings with the quotes of their failing containers. A host with 4.0.0 has no quotes."""
+        if any(map(list_failing_containers, findings)):
+            result = self.ssh.run("quote the containers", "weave check --quote", stdin=json.dumps(findings).encode())
+            if not result.status:
+                self.ssh.say(result.stdout)
+                return
+        self.ssh.say("\n".join(map(format_finding, findings)))
 
     def run_step(self, step: str, script: str, *arguments: str, stdin: bytes = b"") -> str:
         """Run a step in `.weave/` that must succeed, and return its output with its errors."""

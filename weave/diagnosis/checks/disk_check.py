@@ -1,7 +1,6 @@
 """Check that the file systems of the containers' volumes and bind mounts have free space."""
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,21 +10,18 @@ from weave.api import codes
 from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.diagnosis.checks.policy_check import RUNTIME_TIMEOUT_S
+from weave.diagnosis.collectors import list_containers
 from weave.diagnosis.findings.hosts.host import FULL_FREE_BYTES
 from weave.diagnosis.gather.process import read_disk_facts
 from weave.diagnosis.status import RouterStatus
-from weave.errors import WeaveError
 
 MAX_LISTED = 3
 
 
 async def check_container_disks(inventory: RuntimeInventory, status: RouterStatus) -> list[Finding]:
     """Return a warning about the full disks of containers. A database that cannot write may have exited."""
-    containers = []
-    with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(WeaveError):  # other checks report an unresponsive runtime
-        listed = await inventory.list_containers(includes_stopped=True)
-        containers = [container for container in listed if container.networking.uses_weave_driver]
+    listed = await list_containers(inventory, includes_stopped=True)
+    containers = [container for container in listed if container.networking.uses_weave_driver]
     paths = {source: path for container in containers for source, path in container.data_paths.items()}
     full = await trio.to_thread.run_sync(_select_full, paths) if paths else set()
     if not full:

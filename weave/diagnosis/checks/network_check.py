@@ -20,10 +20,12 @@ import trio
 
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.subjects import UNREACHABLE_HOSTS
 from weave.api.monitoring.flows import MAX_SINCE_S, FlowQuery
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, PeerMustRestartError, RpcChannel, call_all_hosts
+from weave.diagnosis.categories import LINK
 from weave.diagnosis.checks.host_check import HostChecker
 from weave.diagnosis.checks.vip_check import probe_virtual_servers
 from weave.diagnosis.collectors import CollectorBatch, CollectorSupervisor
@@ -39,7 +41,7 @@ from weave.diagnosis.findings.hosts.underlay import (
     setting_mismatch_findings,
 )
 from weave.diagnosis.findings.names import stale_record_findings
-from weave.diagnosis.judge.causes import LINK, UNREACHABLE_HOSTS, sort_by_severity
+from weave.diagnosis.judge.render import sort_by_severity
 from weave.diagnosis.observations import AddressObservations, NetworkObservations
 from weave.diagnosis.paths.address_check import FLOWS_S, AddressChecker, Flows
 from weave.diagnosis.results import PathCheckResult

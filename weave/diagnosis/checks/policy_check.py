@@ -4,7 +4,6 @@ The check applies only to hosts without Kubernetes, whose policies select Docker
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 import trio
@@ -14,6 +13,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.diagnosis.findings import Finding
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
+from weave.diagnosis.collectors import list_containers
 from weave.diagnosis.findings.containers import container_display_name, dns_names_by_container
 from weave.diagnosis.findings.policy_coverage import (
     closed_port_finding,
@@ -40,8 +40,6 @@ from weave.model.containers.withheld_labels import public_labels
 
 MAX_PORTS = 64
 """The maximum number of published ports of one container that are evaluated. A range can have thousands."""
-RUNTIME_TIMEOUT_S = 1.0
-"""On a host without policies, a slow runtime must not delay `weave check`."""
 MAX_SERVERS = 32
 """The maximum number of containers per host whose listening ports are compared with the policy labels."""
 ListPorts = Callable[[TraceEndpoint], Awaitable[tuple[Sequence[tuple[str, int]], list[Finding]]]]
@@ -85,7 +83,8 @@ class PolicyCoverageChecker:
         """Return the findings of this host. Other checks report a weave-npc that does not respond."""
         host = status.nickname
         if not await self._npc_client.has_container_policies():
-            return await self._check_labels_only(host)
+            containers = await list_containers(self._inventory)
+            return list(ineffective_label_findings(host, containers, self._list_attachments()))
         findings = [replace(finding, host=host) for finding in await self._components.query_findings()]
         try:
             findings += await self._check_interfaces(status)
@@ -108,13 +107,6 @@ class PolicyCoverageChecker:
         except WeaveError as exc:
             findings.append(codes.POLICY_COVERAGE_NOT_CHECKED.finding(host, error=exc))
         return findings
-
-    async def _check_labels_only(self, host: str) -> list[Finding]:
-        """Find policy labels outside the weave network. Other checks report a runtime that does not respond."""
-        with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(WeaveError):
-            containers = await self._inventory.list_containers()
-            return list(ineffective_label_findings(host, containers, self._list_attachments()))
-        return []
 
     async def _check_interfaces(self, status: RouterStatus) -> list[Finding]:
         links_by_container = await trio.to_thread.run_sync(read_links_by_container, self._list_attachments())

@@ -1,20 +1,19 @@
 """Check that this host forwards for the containers whose default route uses a bridge of Docker or Podman."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 import trio
 
 from weave.api.diagnosis.findings import Finding
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
-from weave.diagnosis.checks.policy_check import MAX_PORTS, RUNTIME_TIMEOUT_S
+from weave.diagnosis.checks.policy_check import MAX_PORTS
+from weave.diagnosis.collectors import list_containers
 from weave.diagnosis.findings.hosts.host import EXTERNAL
 from weave.diagnosis.findings.hosts.runtime_bridges import RoutedContainer, runtime_bridge_findings
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.kernel_reader import KernelStateReader
-from weave.errors import WeaveError
 from weave.model.containers.runtime_containers import PublishedPort
 from weave.nft.foreign.reader import read_ruleset
 
@@ -40,13 +39,9 @@ class RuntimeBridgeChecker:
         return [replace(finding, host=status.nickname) for finding in findings]
 
     async def _list_published_ports(self) -> Mapping[str, Sequence[PublishedPort]]:
-        """Return the published ports by container ID. Other checks report a runtime that does not respond."""
-        with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(WeaveError):
-            return {
-                container.container_id: container.networking.published_ports[:MAX_PORTS]
-                for container in await self._inventory.list_containers()
-            }
-        return {}
+        """Return the published ports by container ID."""
+        containers = await list_containers(self._inventory)
+        return {container.container_id: container.networking.published_ports[:MAX_PORTS] for container in containers}
 
 
 def _read_and_evaluate(containers_by_bridge: Mapping[str, Sequence[RoutedContainer]]) -> list[Finding]:

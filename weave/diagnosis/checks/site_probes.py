@@ -1,11 +1,14 @@
 """Observe all sites for plain `weave check`: the states of their backends, and the paths from their proxies.
 
+A path costs two captures and two traces, many times as much as a visit. So the check probes one path for each pair of
+hosts, and the paths to the backends that have not answered a visit.
+
 Only the site's port is probed. A policy may deny ping, and a denied probe would be listed as a denied connection.
 """
 
 from collections import deque
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from itertools import chain, compress, zip_longest
 
 import trio
@@ -23,13 +26,13 @@ from weave.diagnosis.findings.sites import (
     qualify_site_outage,
 )
 from weave.diagnosis.judge.path_verdict import is_path_working
-from weave.diagnosis.observations import ConnectionObservations, ProbedPaths, SiteObservations
+from weave.diagnosis.observations import ConnectionObservations, IngressProbe, ProbedPaths, SiteObservations
 from weave.diagnosis.paths.address_check import AddressChecker
 from weave.diagnosis.paths.path_check import PathChecker
 from weave.diagnosis.paths.startup_check import StartupChecker
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.status import RouterStatus
-from weave.diagnosis.trace.endpoints import TraceEndpoint, named_endpoint_at
+from weave.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, named_endpoint_at
 from weave.diagnosis.trace.path import TracedFlow, parse_flow
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress, ip_address
@@ -41,15 +44,41 @@ MAX_CONCURRENT_PATHS = 8
 """Half of a router's probe slots, so that VIPs and service IPs are probed at the same time."""
 DEADLINE_S = 16.0
 """The time for all paths. Plain `weave check` waits longer for the findings of another host."""
+VISITS_S = 3.0
+"""How long the paths wait for the visits. The visit of a hung backend takes longer than a path may."""
 
 
-async def observe_sites(status: RouterStatus, checker: PathChecker, startup: StartupChecker) -> list[SiteObservations]:
+@dataclass(slots=True)
+class Visits:
+    """The visits of all sites and the probes of all ports, which run at the same time as the paths."""
+
+    probes: list[IngressProbe] = field(default_factory=list)
+    finished: trio.Event = field(default_factory=trio.Event)
+    _answered: set[tuple[str, str, str]] = field(default_factory=set)
+
+    def finish(self, probes: list[IngressProbe]) -> None:
+        """Record the results of all hosts."""
+        self.probes = probes
+        self._answered = {
+            (probe.host, str(address), f"tcp/{port}") for probe in probes for address, port in probe.answering_backends
+        }
+        self.finished.set()
+
+    def covers(self, status: RouterStatus, path: SitePath) -> bool:
+        """Return whether the backend of a path has answered the proxy's host."""
+        return (endpoint_at(status, ip_address(path.proxy_ip)).host, path.backend_ip, path.port) in self._answered
+
+
+async def observe_sites(
+    status: RouterStatus, checker: PathChecker, startup: StartupChecker, visits: Visits
+) -> list[SiteObservations]:
     """Return the observations of each site."""
     backends = list_backends_by_site(status)
     paths = {name: list_site_paths(rows) for name, rows in backends.items()}
     ordered = list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(*paths.values())))))
-    outcomes = await _probe_paths(status, checker, ordered)
+    outcomes = await _probe_paths(status, checker, ordered, visits)
     starting = await _find_starting_backends(outcomes.values(), startup)
+    await visits.finished.wait()
     sites = []
     for name, rows in backends.items():
         probed = [outcomes[path] for path in paths[name] if path in outcomes]
@@ -59,7 +88,7 @@ async def observe_sites(status: RouterStatus, checker: PathChecker, startup: Sta
             qualify_site_outage(finding, rows, status.drained_hosts) for finding in backend_findings(name, rows)
         ]
         findings += untested
-        if paths[name] and not probed:
+        if not probed and not all(visits.covers(status, path) for path in paths[name]):
             findings.append(codes.SITE_NOT_PROBED.finding(name=name))
         sites.append(SiteObservations(name, findings, connections, starting_ips=starting))
     return sites
@@ -88,22 +117,32 @@ async def _find_starting_backends(
 
 
 async def _probe_paths(
-    status: RouterStatus, checker: PathChecker, paths: Sequence[SitePath]
+    status: RouterStatus, checker: PathChecker, paths: Sequence[SitePath], visits: Visits
 ) -> dict[SitePath, ConnectionObservations | Finding]:
-    """Return the probes of each path, or else why the probes failed. Omit the paths for which no time was left."""
+    """Return the probes of each path, or else why the probes failed. Omit those that need no probes, or are late."""
     started_at = trio.current_time()
-    waiting = deque(paths)
+    samples = {_hosts_of(status, path): path for path in reversed(paths)}.values()
+    waiting = deque(sorted(paths, key=lambda path: path not in samples))
     outcomes: dict[SitePath, ConnectionObservations | Finding] = {}
 
     async def probe_waiting_paths() -> None:
         while waiting and trio.current_time() < started_at + LAST_START_S:
             path = waiting.popleft()
+            if path not in samples:
+                with trio.move_on_at(started_at + VISITS_S):
+                    await visits.finished.wait()
+                if visits.covers(status, path):
+                    continue
             outcomes[path] = await _probe_path(status, checker, path, started_at + DEADLINE_S)
 
     async with trio.open_nursery() as nursery:
         for _ in range(MAX_CONCURRENT_PATHS):
             nursery.start_soon(probe_waiting_paths)
     return outcomes
+
+
+def _hosts_of(status: RouterStatus, path: SitePath) -> tuple[str, ...]:
+    return tuple(endpoint_at(status, ip_address(ip)).peer for ip in (path.proxy_ip, path.backend_ip))
 
 
 async def _probe_path(

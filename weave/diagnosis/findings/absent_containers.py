@@ -4,7 +4,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.monitoring.workloads import compose_workload_of
 from weave.diagnosis.findings.policy_coverage import list_containers_outside_weave
 from weave.model.containers.labels import compose_service_of
 from weave.model.containers.runtime_containers import RuntimeContainer
@@ -29,7 +30,9 @@ def absent_container_findings(
         if container.container_id in failed:  # the user has asked for this container, so its age is no excuse
             yield replace(failed[container.container_id], qualifiers=frozenset())
         elif not container.is_running or is_detached:
-            yield codes.CONTAINER_NOT_RUNNING.finding(host, container=container.name, status=container.status)
+            stopped = codes.CONTAINER_NOT_RUNNING.finding(host, container=container.name, status=container.status)
+            workload = compose_workload_of(container.labels)
+            yield replace(stopped, container=ContainerRef(container.container_id, container.name, workload))
         elif networks is not None:
             yield codes.CONTAINER_OUTSIDE_WEAVE.finding(host, container=container.name, networks=networks)
 

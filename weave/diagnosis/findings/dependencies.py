@@ -28,6 +28,17 @@ FAILURES = (
     codes.SERVER_UNREADY,
 )
 """The findings that `Finding.container` fails its requests, or keeps exiting."""
+SERVER_NOT_READY = (codes.LISTENER_MISSING, codes.SERVER_NOT_ACCEPTING, codes.CONNECTION_REFUSED)
+"""The errors of a path that works, to a server that does not."""
+SERVER_FAULTS = (
+    *SERVER_NOT_READY,
+    codes.CONTAINER_NOT_RUNNING,
+    codes.CONTAINER_START_FAILED,
+    codes.REQUESTS_UNREAD,
+    codes.SERVER_GONE,
+    codes.SERVER_UNREADY,
+)
+"""The errors of a connection whose subject is the server."""
 WAITING = (codes.CONNECTIONS_UNANSWERED, codes.CONNECTS_TO_UNASSIGNED_IP)
 """The findings that `Finding.container` waits for a server, which it need not depend on."""
 CLIENT_SYMPTOMS = (*FAILURES, *WAITING)

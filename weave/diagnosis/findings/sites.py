@@ -12,7 +12,6 @@ from weave.model.addresses import IPAddress, ip_address
 
 FAILING_STATES = (BackendState.UNHEALTHY, BackendState.RESTARTING, BackendState.PAUSED)
 REMEDY_BY_STATE: Mapping[str, str] = {
-    BackendState.RESTARTING: "to see why the container exits, read its log with `docker logs`",
     BackendState.PAUSED: "resume the container with `docker unpause`",
     BackendState.ISOLATED: codes.SITE_NO_SHARED_NETWORK.remedy,
 }
@@ -44,7 +43,7 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
         states = ", ".join(f"{row['Container']} on {row['NickName']} is {row['State']}" for row in backends)
         outage = codes.SITE_DOWN.finding(name=name, states=states)
         outage = outage.affecting(*(row["ContainerID"] for row in backends))
-        remedies = dict.fromkeys(REMEDY_BY_STATE.get(row["State"], outage.remedy) for row in backends)
+        remedies = dict.fromkeys(REMEDY_BY_STATE[row["State"]] for row in backends if row["State"] in REMEDY_BY_STATE)
         failing = (_container_of(row) for row in backends if row["State"] in FAILING_STATES)
         yield replace(outage, remedy="; ".join(remedies), container=next(failing, None))
         return

@@ -9,12 +9,13 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
 from weave.api.diagnosis.site_proxies import LocalProxy
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.checks.network_check import TIMEOUT_S
+from weave.diagnosis.collectors import list_containers
 from weave.diagnosis.findings.dependencies import PROXY_FAULTS
 from weave.diagnosis.findings.hosts.host import EXTERNAL, hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
@@ -24,10 +25,12 @@ from weave.diagnosis.gather.interfaces import read_host_addresses
 from weave.diagnosis.ingress import frontends, messages
 from weave.diagnosis.ingress.denials import DenialFinder
 from weave.diagnosis.ingress.frontends import HostPort
+from weave.diagnosis.ingress.history import PortHistory
 from weave.diagnosis.ingress.messages import Scope
 from weave.diagnosis.ingress.ports import PortProber
 from weave.diagnosis.ingress.sites import SiteProber
 from weave.diagnosis.observations import ConnectionObservations, IngressProbe
+from weave.diagnosis.paths.address_check import Flows
 from weave.diagnosis.paths.path_check import PathChecker
 from weave.diagnosis.paths.startup_check import StartupChecker
 from weave.diagnosis.status import Peer, RouterStatus
@@ -47,7 +50,6 @@ LAST_START_S = 6.0
 """The time after which a host starts no further probe."""
 DEADLINE_S = 21.0
 """The time for all probes of a host. A request that times out is repeated at the servers behind the proxy."""
-RUNTIME_TIMEOUT_S = 4.0
 MAX_CONCURRENT_PORTS = 16
 MAX_CONCURRENT_SITES = 64
 """One hung login server makes all sites wait for their timeouts."""
@@ -82,6 +84,8 @@ class IngressChecker:
     foreign_interfaces: Callable[[], Sequence[ForeignInterface]]
     is_gateway: Callable[[], bool]
     probe_log: ProbeLog
+    history: PortHistory
+    flows: Flows
 
     async def probe_all_hosts(self, site: str = "") -> list[IngressProbe]:
         """Probe all ports and sites, or one site with the ports of its proxies."""
@@ -137,10 +141,9 @@ class IngressChecker:
     async def _probe_locally(self, scope: Scope) -> list[IngressProbe]:
         status, started_at = self.status(), trio.current_time()
         try:
-            with trio.fail_after(RUNTIME_TIMEOUT_S):
-                containers = await self.inventory.list_containers()
-        except WeaveError, trio.TooSlowError:
-            return [IngressProbe(status.nickname, ALL_TARGETS, untested_reason="the runtime did not respond")]
+            containers = await list_containers(self.inventory)
+        except WeaveError as exc:
+            return [_report_unread(codes.HOST_NOT_CHECKED, status, ALL_TARGETS, exc)]
         proxies = [proxy for proxy in self.components.local_proxies() if _are_attached(status, proxy.addresses)]
         ports = self._list_ports(status, containers, scope)
         jobs: list[Job] = []
@@ -152,7 +155,7 @@ class IngressChecker:
         async def run(job: Job) -> IngressProbe:
             async with site_slots if job.proxy_id else port_slots:
                 if trio.current_time() > started_at + LAST_START_S:
-                    return IngressProbe(status.nickname, job.target, untested_reason=messages.LIMIT_REACHED)
+                    return _report_unread(codes.HOST_CHECK_TIMED_OUT, status, job.target, messages.LIMIT_REACHED)
                 probe = await _run_until(job, status.nickname, started_at + DEADLINE_S)
             if probe.fault is None:
                 return probe
@@ -189,7 +192,20 @@ class IngressChecker:
         if scope.site:
             ports = frontends.select_web_ports(ports, proxy_ips)
         public = ports if scope.port else frontends.select_public_ports(ports, proxy_ips)
-        prober = PortProber(status, self.reader, self.tracer, self.paths, self.calls, clients, self.probe_log, public)
+        web_ports = frontends.select_web_ports(ports, proxy_ips)
+        prober = PortProber(
+            status=status,
+            reader=self.reader,
+            tracer=self.tracer,
+            paths=self.paths,
+            calls=self.calls,
+            clients=clients,
+            probe_log=self.probe_log,
+            public_ports=public,
+            history=self.history,
+            flows=self.flows,
+            sites_by_port={port.frontend: frontends.list_sites_behind(status, port) for port in web_ports},
+        )
         for port in ports:
             # Caddy opens only the ports that its sites need. The requests show whether a site needs a closed port.
             is_on_demand = bool(scope.site) or port.container_id in caddies
@@ -221,6 +237,10 @@ class IngressChecker:
         for site in sites:
             needed = [proxy.addresses[0], *(backend.address for backend in site.backends)]
             yield Job(site.name, needed, partial(prober.probe, site), proxy.container_id)
+
+
+def _report_unread(kind: FindingType, status: RouterStatus, target: str, error: object) -> IngressProbe:
+    return IngressProbe(status.nickname, target, fault=kind.finding(status.nickname, what=target, error=error))
 
 
 def _list_affected_ids(status: RouterStatus, job: Job, fault: Finding) -> set[str]:

@@ -24,11 +24,11 @@ class InboundPath:
     target: IPAddress
     bridge: str
 
-    def find_block(self, interface: str) -> Finding | None:
-        """Return the setting that certainly stops all clients on an interface."""
+    def find_block(self, interface: str, client: IPAddress | None = None) -> Finding | None:
+        """Return the setting that certainly stops one client on an interface, or else all clients."""
         if disabled := forwarding_findings(self.host, self.target.version):
             return disabled[0]
-        for packet, hook in self._list_stages(interface):
+        for packet, hook in self._list_stages(interface, client):
             _, drop = find_partial_and_full_drops(self.host.firewall_ruleset, packet, [hook])
             if drop is not None and drop.is_drop_certain:
                 block = codes.FIREWALL_DROPS_ROUTED.finding(cause=describe_drop(drop, str(self.port)), command="")
@@ -44,8 +44,8 @@ class InboundPath:
         """Return whether clients on one of these interfaces may pass, as with a port that is reserved for a VPN."""
         return any(self.find_block(interface) is None for interface in interfaces)
 
-    def _list_stages(self, interface: str) -> list[tuple[TracedPacket, HookPoint]]:
-        port, client = self.port.port, unspecified_address(self.target.version)
+    def _list_stages(self, interface: str, client: IPAddress | None = None) -> list[tuple[TracedPacket, HookPoint]]:
+        port, client = self.port.port, client or unspecified_address(self.target.version)
         prerouting, *later = forward_hooks(self.target.version, interface, self.bridge)
         translated = TracedPacket(port.protocol, port.target_port, client, self.target, is_dnated=True)
         original = TracedPacket(port.protocol, port.port, client, self.port.address)

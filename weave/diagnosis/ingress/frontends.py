@@ -5,16 +5,26 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from weave.api.diagnosis.site_proxies import LocalProxy
+from weave.api.monitoring.flows import FlowReport
 from weave.api.traffic.services import ServicePort, ServiceReport, parse_port
+from weave.diagnosis.findings.hosts.host import hosts_by_underlay_ip
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
-from weave.diagnosis.status import RouterStatus
+from weave.diagnosis.findings.sites import list_backends_by_site
+from weave.diagnosis.status import Endpoint, RouterStatus
 from weave.diagnosis.trace.path import TracedFlow
-from weave.model.addresses import IPAddress, ip_address, join_host_port
+from weave.model.addresses import IPAddress, ip_address, ip_network, join_host_port
 from weave.model.containers.foreign_interfaces import ForeignInterface
 from weave.model.containers.runtime_containers import PublishedPort, RuntimeContainer
 
 MIN_RANGE_PORTS = 5
 """A runtime lists each port of a range. This many consecutive ports count as a range."""
+LOCAL_RANGES = tuple(
+    map(
+        ip_network,
+        ("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "::/127", "fc00::/7"),
+    )
+)
+"""The ranges of the clients on a LAN or in a VPN, and of an unknown client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +120,16 @@ def select_web_ports(ports: Iterable[HostPort], proxy_ips: set[IPAddress]) -> li
     return [*filter(_is_web_port, own)] or own
 
 
+def list_sites_behind(status: RouterStatus, port: HostPort) -> frozenset[str]:
+    """Return the sites of the proxies to which a port forwards."""
+    proxy_ips = {*map(str, port.backends)}
+    return frozenset(
+        name
+        for name, backends in list_backends_by_site(status).items()
+        if any(not proxy_ips.isdisjoint(row["ProxyAddresses"]) for row in backends)
+    )
+
+
 def select_public_ports(ports: Sequence[HostPort], proxy_ips: set[IPAddress]) -> list[HostPort]:
     """Return the ports that are declared for external clients: those of proxies, of `--publish`, and 80 and 443."""
     public = (port for port in ports if not port.container_id or port.port.port in (HTTP_PORT, HTTPS_PORT))
@@ -149,3 +169,12 @@ def may_have_tunnel(status: RouterStatus, proxy: LocalProxy, containers: Collect
         or (container.container_id == proxy.container_id and len(container.networking.network_names) > len(own))
         for container in containers
     )
+
+
+def list_visitors(status: RouterStatus, flows: Iterable[FlowReport], proxy: Endpoint, version: int) -> list[IPAddress]:
+    """Return the clients that have reached a proxy from the internet, the latest first. Hosts are no visitors."""
+    nickname, hosts = status.configured_nicknames[proxy.peer], hosts_by_underlay_ip(status)
+    own = (flow for flow in flows if flow["Verdict"] == "allowed" and flow["To"]["NickName"] == nickname)
+    clients = dict.fromkeys(ip_address(flow["From"]["Address"]) for flow in own if not flow["From"]["ContainerID"])
+    external = (ip for ip in clients if ip.version == version and ip not in hosts)
+    return [ip for ip in external if not (ip.is_loopback or any(ip in local for local in LOCAL_RANGES))]

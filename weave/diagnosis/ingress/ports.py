@@ -4,7 +4,8 @@
     this host ----------------> OUTPUT ---+
 
 The host's own connection does not pass the chains that clients pass, so another host repeats it. That host connects
-only to an IP that this host has itself, never to a NAT gateway. Probes that do not arrive prove nothing.
+only to an IP that this host has itself, never to a NAT gateway. Probes that do not arrive prove nothing,
+unless they have arrived before (`history`).
 
 operation  message   keys
 connect    request   "t": the IP of a host; "n": TCP port; "m": the source port of each probe
@@ -22,7 +23,8 @@ import trio
 
 from weave.api import codes
 from weave.api.diagnosis.check import HopKind
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier, join_cause_and_fix
+from weave.api.monitoring.flows import MAX_SINCE_S, FlowQuery
 from weave.api.text.formatting import abbreviate_list
 from weave.controllers.rpc import Body, RpcChannel
 from weave.defaults import MAX_PORT
@@ -34,9 +36,11 @@ from weave.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter
 from weave.diagnosis.gather.interfaces import list_uplinks
 from weave.diagnosis.gather.probes import ProbeOutcome, open_probe_at_port
 from weave.diagnosis.ingress.firewall import InboundPath
-from weave.diagnosis.ingress.frontends import HostPort
+from weave.diagnosis.ingress.frontends import HostPort, list_visitors
+from weave.diagnosis.ingress.history import PortHistory
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.observations import IngressProbe
+from weave.diagnosis.paths.address_check import Flows
 from weave.diagnosis.paths.capture import NatTarget, find_dnat_target
 from weave.diagnosis.paths.path_check import PathChecker
 from weave.diagnosis.paths.prober import send_probes
@@ -51,6 +55,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.flows.probes import ProbeLog, any_destination_of
 from weave.model.addresses import IPAddress, join_host_port
 from weave.model.names import PeerName
+from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
 
 COUNTED_PROBES = 2
@@ -59,6 +64,10 @@ SOURCE_PORTS = range(61_000, MAX_PORT)
 """The captures need the source ports in advance. These ports are above Linux's ephemeral range."""
 RPC_TIMEOUT_S = 6.0
 MAX_LISTED = 4
+MAX_VISITORS = 32
+"""The number of recorded clients for which the firewall is evaluated."""
+CERTAIN_FAULTS = (codes.PUBLISHED_PORT_DEAD, codes.PUBLISHED_PORT_REDIRECTED)
+"""The faults of a port that no allow list explains."""
 NO_CLIENT = "no other host reaches the port as an external client does"
 DENIED = "a policy denies the probe"
 
@@ -72,7 +81,7 @@ class Failure(NamedTuple):
     hops: Sequence[HopPacketCounts]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PortProber:
     """Sends the probes of one check."""
 
@@ -86,6 +95,10 @@ class PortProber:
     probe_log: ProbeLog
     public_ports: Sequence[HostPort]
     """The ports that external clients must reach. A firewall before the host may close the others on purpose."""
+    sites_by_port: Mapping[str, frozenset[str]]
+    """The sites behind each web port of a proxy, by `HostPort.frontend`."""
+    history: PortHistory
+    flows: Flows
 
     async def probe_if_open(self, port: HostPort) -> IngressProbe:
         """Probe a port, unless its container has no socket for the port."""
@@ -157,30 +170,86 @@ class PortProber:
         return self._dead(port, self.status.nickname, cause, is_unused=is_unused)
 
     async def _probe_from_other_host(self, port: HostPort, target: IPAddress) -> IngressProbe:
+        """Probe a port as an external client. For the port of a site, compare the result with what has worked."""
         link = self._choose_client(port)
-        if link is None or link.remote_ip is None:
-            return await self._evaluate_without_client(port, target)
+        if link is None:
+            result, is_lost = await self._evaluate_without_client(port, target), False
+        else:
+            result, is_lost = await self._probe_from(link, port, target)
+        if not self.sites_by_port.get(port.frontend) or (result.fault and result.fault.has_code(*CERTAIN_FAULTS)):
+            return result
+        block = await self._find_block(port, target, EXTERNAL[target.version])
+        if link is not None and result == self._result(port):
+            await self.history.record_reached(port.port.port, link.peer, is_open=block is None)
+        record = await self.history.read(port.port.port)
+        if record.is_accepted:
+            return result
+        if link is not None and is_lost and link.peer in record.clients:
+            return self._closed(port, await self._explain_closure(port, target, link, result))
+        if block is not None and await self._has_lost_all_visitors(port, target):
+            await self.history.record_reached(port.port.port)
+            return self._closed(port, self._describe_dead(port, "the internet", block))
+        return result
+
+    async def _find_block(self, port: HostPort, target: IPAddress, client: IPAddress) -> Finding | None:
+        with suppress(EnvironmentFailure):  # the check of the host reports a firewall that cannot be read
+            if uplink := kernel.find_route(client).device:
+                return (await self._read_inbound_path(port, target)).find_block(uplink, client)
+        return None
+
+    async def _has_lost_all_visitors(self, port: HostPort, target: IPAddress) -> bool:
+        """Return whether the flows have clients from the internet, and the firewall now stops each of the latest."""
+        proxy = endpoint_at(self.status, port.backends[0]).overlay_endpoint
+        assert proxy is not None, "only the ports of attached containers are probed"
+        query = FlowQuery(
+            destination=proxy.workload or proxy.container_id, port=f"tcp/{port.port.target_port}", since_s=MAX_SINCE_S
+        )
+        visitors = list_visitors(self.status, await self.flows(query), proxy, target.version)[:MAX_VISITORS]
+        return bool(visitors) and all(await gather(partial(self._find_block, port, target), visitors))
+
+    async def _explain_closure(
+        self, port: HostPort, target: IPAddress, link: PeerLink, result: IngressProbe
+    ) -> Finding:
+        """Return the fault of a port whose probes are lost, although an allow list could explain that."""
+        assert link.remote_ip is not None
+        if result.fault is not None and result.fault.has_code(codes.PUBLISHED_PORT_FILTERED):
+            return replace(result.fault, remedy="open the port in the provider's firewall or the security group")
+        if block := await self._find_block(port, target, link.remote_ip):
+            return self._describe_dead(port, link.nickname, block)
+        dead = codes.PUBLISHED_PORT_DEAD.finding(target=f"{port} on {self.status.nickname}", client=link.nickname)
+        return dead if result.fault is None else dead.with_evidence(result.fault)
+
+    def _closed(self, port: HostPort, fault: Finding) -> IngressProbe:
+        accept = f"if you have closed it on purpose, run `weave check --accept {self.status.nickname}:{port.port.port}`"
+        cause = f"{fault.cause}; clients have reached that port before"
+        remedy = "; ".join(filter(None, (join_cause_and_fix("", fault.remedy, fault.fix_command), accept)))
+        fault = replace(fault, cause=cause, remedy=remedy, fix_command="")
+        return self._result(port, fault.qualified(Qualifier.WORKED_BEFORE))
+
+    async def _probe_from(self, link: PeerLink, port: HostPort, target: IPAddress) -> tuple[IngressProbe, bool]:
+        """Return the result of another host's probes, and whether the captures have confirmed their loss."""
+        assert link.remote_ip is not None
         send = partial(self._send_from_peer, link, port)
         source_port = SystemRandom().choice(SOURCE_PORTS)
         outcomes = await send([source_port])
         connection = (link.remote_ip.packed, port.address.packed, kernel.PROTOCOLS["tcp"], source_port, port.port.port)
         if redirect := self._find_redirect(port, find_dnat_target([connection])):
-            return redirect
+            return redirect, False
         if ANSWERED in outcomes:
-            return self._result(port)
+            return self._result(port), False
         if await self._is_denied(port, target, link.remote_ip):
-            return self._untested(port, DENIED)
+            return self._untested(port, DENIED), False
         uplink = kernel.find_route(link.remote_ip).device
         hops = {CapturePoint(HopKind.OTHER, uplink): uplink, **self._list_hops(port, target)}
         failure = await self._count_probes(port, link.remote_ip, port.address, hops, send)
         if failure is None:
-            return self._result(port)
+            return self._result(port), False
         if not (failure.outcomes and failure.hops):
-            return await self._evaluate_without_client(port, target)
+            return await self._evaluate_without_client(port, target), False
         if not failure.hops[0].probe_count:
             result = await self._evaluate_without_client(port, target)
-            return result if result.fault else self._filtered(port, link.nickname)
-        return await self._explain_inbound_failure(port, target, link.nickname, uplink, failure)
+            return result if result.fault else self._filtered(port, link.nickname), True
+        return await self._explain_inbound_failure(port, target, link.nickname, uplink, failure), True
 
     async def _explain_inbound_failure(
         self, port: HostPort, target: IPAddress, client: str, uplink: str, failure: Failure
@@ -301,8 +370,11 @@ class PortProber:
         return f"{port.owner} listens on {abbreviate_list(sorted(sockets), MAX_LISTED) if sockets else 'no port'}"
 
     def _dead(self, port: HostPort, client: str, cause: Finding, *, is_unused: bool = False) -> IngressProbe:
+        return self._result(port, self._describe_dead(port, client, cause).qualified_if(is_unused, Qualifier.UNUSED))
+
+    def _describe_dead(self, port: HostPort, client: str, cause: Finding) -> Finding:
         dead = codes.PUBLISHED_PORT_DEAD.finding(cause.host, target=f"{port} on {self.status.nickname}", client=client)
-        return self._result(port, dead.with_root_cause(cause).qualified_if(is_unused, Qualifier.UNUSED))
+        return dead.with_root_cause(cause)
 
     def _filtered(self, port: HostPort, client: str) -> IngressProbe:
         if port not in self.public_ports:
@@ -315,7 +387,8 @@ class PortProber:
         return replace(self._result(port), untested_reason=reason)
 
     def _result(self, port: HostPort, fault: Finding | None = None) -> IngressProbe:
-        return IngressProbe(self.status.nickname, str(port), fault=fault)
+        sites = self.sites_by_port.get(port.frontend, frozenset())
+        return IngressProbe(self.status.nickname, str(port), fault=fault and replace(fault, sites=sites))
 
 
 async def handle_connect_request(status: RouterStatus, probe_log: ProbeLog, request: Body) -> Mapping[str, Plain]:

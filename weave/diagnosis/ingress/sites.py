@@ -80,6 +80,7 @@ class SiteProber:
         self._denials = denials
         self._may_have_tunnel = may_have_tunnel
         self._standard_ports, self._other_ports = plan_requests(ports)
+        self._answering_backends: set[SiteBackend] = set()
 
     async def probe(self, site: ProxiedSite) -> IngressProbe:
         """Visit a site. After a failure, find out whether the proxy or a server behind the proxy has caused it."""
@@ -98,7 +99,12 @@ class SiteProber:
         if exchange.kind is ResponseKind.UNROUTED and not site.routed_prefix:
             return result(untested_reason="the router's rule may not match `GET /`")
         fault = await self._locate_failure(site, exchange) or await self._find_hidden_fault(site, exchange)
-        return result(fault=fault or find_https_warning(self._proxy, site, exchanges))
+        if len(site.backends) == 1 and exchange.is_routed and not may_be_login(site.name, exchange.response):
+            self._answering_backends.update(site.backends)
+        return result(
+            fault=fault or find_https_warning(self._proxy, site, exchanges),
+            answering_backends=[(row.address, row.port) for row in site.backends if row in self._answering_backends],
+        )
 
     async def _find_denied_server(self, site: ProxiedSite) -> Finding | None:
         """Return a fault if policy denies the proxy a login server, or all backends."""
@@ -260,6 +266,8 @@ class SiteProber:
             response = HttpResponse(is_timed_out=True)
             with trio.move_on_at(deadline):
                 _, response = await self._visit(site, page, partial(self._request_in_proxy, backend, headers))
+            if response.status:
+                self._answering_backends.add(backend)
             if not backend.uses_tls and (response.is_closed_by_server or response.status == 400):
                 with trio.move_on_after(DIRECT_TIMEOUT_S):
                     if (await self._request_in_proxy(backend._replace(uses_tls=True), headers, page)).status:

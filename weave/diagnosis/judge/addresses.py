@@ -75,6 +75,7 @@ def first_unintended_path_fault(result: CheckResult, target: str) -> list[Findin
         if _may_affect_only_probes(fault, result):
             return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
         failure = replace(fault, cause=f"{target} does not work: {fault.cause}", other_host="", is_safe_to_fix=False)
+        failure = replace(failure, path_hosts=fault.path_hosts or frozenset({fault.host, fault.other_host}) - {""})
         return [failure.qualified(Qualifier.EXPLAINS_FAILURE).qualified_if(may_hide_denial, Qualifier.ROUTER_SILENT)]
     if untested := [finding for finding in result.findings if finding.has_code(*INCONCLUSIVE)]:
         return untested[:1]

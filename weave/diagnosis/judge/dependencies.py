@@ -1,60 +1,35 @@
-"""Follow the symptoms of a container along its connections, and make the deepest failure their cause. No I/O.
+"""Add the connections of failing containers to the fault graph. No I/O.
 
     proxy ──> login server ──> its database
     backend ──> API ──> database, resolver, disk
 
-The outcome decides the severity: a cause is an error if a client fails, unless the client or the server is starting.
+A failed connection is an error if a client fails, unless the client or the server is starting.
 """
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 from weave.api import codes
+from weave.api.diagnosis.check import PACKETS
 from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
 from weave.api.diagnosis.severity import is_broken
 from weave.api.diagnosis.subjects import Directory
-from weave.api.text.formatting import abbreviate_list
-from weave.diagnosis.findings.dependencies import FAILURES, MAX_LISTED, SUSPECTS, WAITING, list_proxy_failures
-from weave.diagnosis.judge.causes import as_cause_of
+from weave.diagnosis.findings.dependencies import (
+    CLIENT_SYMPTOMS,
+    FAILURES,
+    SERVER_FAULTS,
+    SERVER_NOT_READY,
+    SUSPECTS,
+    WAITING,
+    list_proxy_failures,
+)
+from weave.diagnosis.judge.fault_table import repeated_by
+from weave.diagnosis.judge.nodes import Node, build_nodes
+from weave.diagnosis.judge.render import describe_failed_connection, describe_untested_clients
 from weave.diagnosis.observations import DependencyObservations
 from weave.diagnosis.results import CheckResult
 
-SERVER_NOT_READY = (codes.LISTENER_MISSING, codes.SERVER_NOT_ACCEPTING, codes.CONNECTION_REFUSED)
-"""The errors of a path that works, to a server that does not."""
-SERVER_FAULTS = (
-    *SERVER_NOT_READY,
-    codes.CONTAINER_NOT_RUNNING,
-    codes.CONTAINER_START_FAILED,
-    codes.REQUESTS_UNREAD,
-    codes.SERVER_GONE,
-    codes.SERVER_UNREADY,
-)
-"""The errors of a connection whose subject is the server."""
-
-
-class _FailedConnection(NamedTuple):
-    """A connection that fails, with the containers that depend on it."""
-
-    dependency: DependencyObservations
-    error: Finding
-    client_ids: frozenset[str]
-    """The client, its own clients, and so on. A deeper connection has more clients."""
-
-    @property
-    def is_inferred(self) -> bool:
-        """Return whether only the flows show the error. An idle client has not followed its server either."""
-        return self.error.has_code(codes.SERVER_MOVED)
-
-
-def attribute_to_server(result: CheckResult) -> CheckResult:
-    """Name the destination's container in the errors that show a server that is not ready."""
-    container = result.path_results[0].trace.destination.container if result.path_results else None
-    findings = [
-        replace(finding, container=container) if finding.has_code(*SERVER_NOT_READY) else finding
-        for finding in result.findings
-    ]
-    return replace(result, findings=findings)
+Results = Sequence[tuple[DependencyObservations, CheckResult]]
 
 
 def report_stopped_sites(findings: Sequence[Finding]) -> list[Finding]:
@@ -67,56 +42,43 @@ def report_stopped_sites(findings: Sequence[Finding]) -> list[Finding]:
     ]
 
 
-def link_dependencies(
-    findings: Sequence[Finding], results: Sequence[tuple[DependencyObservations, CheckResult]], directory: Directory
-) -> list[Finding]:
-    """Add the first error of each failed connection, and mark the symptoms of all its clients as explained."""
+def add_dependencies(findings: Sequence[Finding], results: Results, directory: Directory) -> list[Node]:
+    """Return the nodes of the failed connections, the deepest first, of `findings`, and of what was not tested."""
     dependencies = [dependency for dependency, _ in results]
-    failed, working, untested = [], [], []
-    for dependency, result in results:
-        client_ids = _list_clients([dependency.client_id], dependencies)
-        if (error := _find_error(dependency, result)) is not None:
-            failed.append(_FailedConnection(dependency, error, client_ids))
-        else:
-            untested += [finding for finding in result.findings if finding.has_code(codes.ADDRESS_NOT_TESTED)]
-            if result.path_results:
-                working.append(dependency)
-    failed.sort(key=lambda connection: (connection.is_inferred, -len(connection.client_ids)))
-    linked, causes = list(findings), []
-    for connection in failed:
-        dependency, error = connection.dependency, connection.error
-        symptoms = _list_symptoms(connection, findings, dependencies)
-        if not symptoms:
-            continue
-        qualifier = _choose_qualifier(error, dependency, symptoms, findings)
-        cause = _describe_cause(connection, symptoms, qualifier, findings, directory)
-        deeper = next((other for other in failed if _is_behind(other, connection)), None)
-        if deeper is not None:
-            cause = _explain(cause, deeper.error)
-        elif (suspect := _find_suspect(connection, linked)) is not None:
-            linked[linked.index(suspect)] = as_cause_of(suspect, cause)
-            cause = _explain(cause, suspect)
-        causes.append(cause)
-        explained = _list_symptoms(connection, linked, dependencies)
-        linked = [
-            _explain(finding, error, is_starting=qualifier is Qualifier.STARTING) if finding in explained else finding
-            for finding in linked
-            if not (_is_repeated_by(finding, connection) or (finding in explained and finding.has_code(*WAITING)))
-        ]
-    linked = [_name_working_servers(finding, working) for finding in _link_suspects(linked, dependencies)]
-    return [*causes, *linked, *untested]
+    nodes = build_nodes(findings, directory)
+    proxy_failures = list_proxy_failures([node.finding for node in nodes])
+    for node in nodes:
+        _relate_to_containers(node, results, directory, is_proxy_failure=node.finding in proxy_failures)
+    errors = [(dependency, error) for dependency, result in results if (error := _find_error(dependency, result))]
+    connections = [*filter(None, (_build_connection(*error, nodes, dependencies, directory) for error in errors))]
+    connections.sort(key=lambda node: (node.finding.has_code(codes.SERVER_MOVED), -len(node.dependent_ids)))
+    failed_servers = {dependency.server for dependency, error in errors if error.has_code(*SERVER_FAULTS)}
+    skipped = [row.server for row in dependencies if row.is_skipped and row.server not in failed_servers]
+    untested = [row for _, result in results for row in result.findings if row.has_code(codes.ADDRESS_NOT_TESTED)]
+    return [*connections, *nodes, *build_nodes([*untested, *describe_untested_clients(skipped)], directory)]
 
 
-def _name_working_servers(finding: Finding, working: Sequence[DependencyObservations]) -> Finding:
-    """Name the servers of an application that fails without a known cause. A probe does not log in to a server."""
-    if finding.explained_by or not finding.has_code(codes.SITE_APPLICATION_ERROR):
-        return finding
-    servers = sorted({row.server for row in working if row.client_id == _container_id(finding)})
-    if not servers:
-        return finding
-    listed = abbreviate_list(servers, MAX_LISTED)
-    remedy = f"{finding.remedy}, and of {listed}, which it reaches, but which may refuse its login"
-    return replace(finding, remedy=remedy)
+def _relate_to_containers(node: Node, results: Results, directory: Directory, *, is_proxy_failure: bool) -> None:
+    """Record which container of a node fails, which containers depend on the node, and where its servers are."""
+    finding, dependencies = node.finding, [dependency for dependency, _ in results]
+    if is_proxy_failure:
+        proxies = (row for row in dependencies if row.proxy_host and directory.peer_of(row.proxy_host) == node.peer)
+        node.failing_ids = frozenset(proxy.client_id for proxy in proxies)
+    elif finding.has_code(*SUSPECTS):
+        node.dependent_ids = _list_clients(finding.affected_ids, dependencies)
+    elif finding.has_code(*FAILURES) and finding.container is not None:
+        own = finding.container.container_id
+        node.failing_ids = frozenset({own})
+        clients = _list_clients([own], dependencies)
+        node.dependent_ids = frozenset(id_ for id_ in clients if own not in _list_clients([id_], dependencies))
+        unreached = (row for row, result in results if row.client_id == own and not _has_reached(result))
+        node.server_peers = directory.peers_of_containers(
+            id_ for row in unreached if not row.may_be_optional for id_ in row.server_ids
+        )
+
+
+def _has_reached(result: CheckResult) -> bool:
+    return any(probes.answered_count for path in result.path_results for probes in path.probe_results)
 
 
 def _find_error(dependency: DependencyObservations, result: CheckResult) -> Finding | None:
@@ -133,111 +95,47 @@ def _list_clients(container_ids: Iterable[str], dependencies: Sequence[Dependenc
     return frozenset(clients)
 
 
-def _list_failures(
-    client_ids: frozenset[str], findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]
-) -> list[Finding]:
-    """Return the findings that some containers fail, which may be proxies."""
-    proxy_hosts = {row.proxy_host for row in dependencies if row.proxy_host and row.client_id in client_ids}
-    in_proxies = [failure for failure in list_proxy_failures(findings) if failure.host in proxy_hosts]
-    return [row for row in findings if row.has_code(*FAILURES) and _container_id(row) in client_ids] + in_proxies
-
-
-def _list_symptoms(
-    connection: _FailedConnection, findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]
-) -> list[Finding]:
-    dependency = connection.dependency
-    waiting = [row for row in findings if row.has_code(*WAITING) and _container_id(row) == dependency.client_id]
-    return [*_list_failures(connection.client_ids - dependency.server_ids, findings, dependencies), *waiting]
-
-
-def _is_behind(deeper: _FailedConnection, connection: _FailedConnection) -> bool:
-    """Return whether the server of a connection may fail because of a deeper connection. A cycle has no deeper end."""
-    return (
-        not deeper.is_inferred
-        and not deeper.dependency.may_be_optional
-        and connection.error.has_code(*FAILURES)
-        and connection.client_ids < deeper.client_ids
-        and not connection.dependency.server_ids.isdisjoint(deeper.client_ids)
-    )
-
-
-def _find_suspect(connection: _FailedConnection, findings: Sequence[Finding]) -> Finding | None:
-    """Return a finding that says why the server of a connection fails."""
-    if not connection.error.has_code(*FAILURES):
-        return None
-    suspects = (finding for finding in findings if finding.has_code(*SUSPECTS))
-    return next((suspect for suspect in suspects if suspect.affected_ids & connection.dependency.server_ids), None)
-
-
-def _describe_cause(
-    connection: _FailedConnection,
-    symptoms: Sequence[Finding],
-    qualifier: Qualifier,
-    findings: Sequence[Finding],
+def _build_connection(
+    dependency: DependencyObservations,
+    error: Finding,
+    nodes: Sequence[Node],
+    dependencies: Sequence[DependencyObservations],
     directory: Directory,
-) -> Finding:
-    """Return the finding about a failed connection. Its subject is the server, a host, or else the client."""
-    dependency, error = connection.dependency, connection.error
-    failures = [symptom for symptom in symptoms if not symptom.has_code(*WAITING)]
-    affected = {dependency.client_id, *(id_ for failure in failures for id_ in failure.container_ids)}
-    if error.has_code(*SERVER_FAULTS):
-        affected |= dependency.server_ids | error.container_ids
-        server = ContainerRef(min(dependency.server_ids, default=""), dependency.server)
-        subject = directory.subject_of(replace(error, container=error.container or server))
-    elif any(_is_repeated_by(finding, connection) for finding in findings):
-        subject = directory.subject_of(error)
-    else:
-        client = next((row.subject for row in symptoms if _container_id(row) == dependency.client_id), None)
-        subject = client or directory.subject_of(error.affecting(dependency.client_id))
-    return replace(
-        error,
-        cause=f"{dependency.summary}: {error.cause}" if dependency.summary else error.cause,
-        evidence=failures[0].cause if failures else error.evidence,
-        container=None,
-        qualifiers=frozenset({qualifier}),
-        subject=subject,
-    ).affecting(*affected)
-
-
-def _link_suspects(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Finding]:
-    """Explain the remaining failures by a server that accepts connections but fails itself, or by a suspect."""
-    linked = list(findings)
-    for index, suspect in enumerate(findings):
-        if suspect.has_code(*SUSPECTS):
-            client_ids = _list_clients(suspect.affected_ids, dependencies)
-        elif suspect.has_code(*FAILURES) and (server := _container_id(suspect)):
-            client_ids = frozenset(
-                client
-                for client in _list_clients([server], dependencies)
-                if server not in _list_clients([client], dependencies)
-            )
-        else:
-            continue
-        for symptom in _list_failures(client_ids, linked, dependencies):
-            if not symptom.explained_by:
-                linked[index] = as_cause_of(linked[index], symptom)
-                linked[linked.index(symptom)] = _explain(symptom, suspect)
-    return linked
+) -> Node | None:
+    """Return the node of a failed connection; None if no client fails or waits."""
+    client_ids = _list_clients([dependency.client_id], dependencies) - dependency.server_ids
+    findings = [node.finding for node in nodes]
+    own = [node for node in nodes if _container_id(node.finding) == dependency.client_id]
+    own = [node for node in own if node.finding.has_code(*CLIENT_SYMPTOMS)]
+    failures = [node.finding for node in nodes if not client_ids.isdisjoint(node.failing_ids)]
+    symptoms = [*failures, *(node.finding for node in own if node.finding.has_code(*WAITING))]
+    if not symptoms:
+        return None
+    finding = replace(
+        describe_failed_connection(dependency.summary, error, failures),
+        qualifiers=frozenset({_choose_qualifier(error, dependency, symptoms, findings)}),
+    )
+    is_server_fault = error.has_code(*SERVER_FAULTS)
+    server = error.container or ContainerRef(min(dependency.server_ids, default=""), dependency.server)
+    [node] = build_nodes([replace(finding, container=server if is_server_fault else None)], directory)
+    node.client_id, node.dependent_ids = dependency.client_id, client_ids
+    node.suspect_ids = error.container_ids or dependency.server_ids.union(() if is_server_fault else (node.client_id,))
+    node.is_certain = not (dependency.may_be_optional or error.has_code(codes.SERVER_MOVED))
+    node.failing_ids = dependency.server_ids if error.has_code(*FAILURES) else frozenset()
+    if is_server_fault:
+        node.finding = replace(node.finding, container=server if server.container_id else None).affecting(
+            *dependency.server_ids, *error.container_ids
+        )
+    elif not any(repeated_by(node, other) for other in nodes):  # no host has the fault, so it is the client's
+        node.subject = own[0].subject if own else directory.subject_of(error.affecting(dependency.client_id))
+    if error.category == PACKETS and not is_server_fault:
+        node.server_peers = directory.peers_of_containers(dependency.server_ids)
+    node.finding = node.finding.affecting(node.client_id, *(id_ for row in failures for id_ in row.container_ids))
+    return node
 
 
 def _container_id(finding: Finding) -> str:
     return "" if finding.container is None else finding.container.container_id
-
-
-def _is_repeated_by(finding: Finding, connection: _FailedConnection) -> bool:
-    """Return whether the error of a connection is also a finding of its host."""
-    dependency, error, _ = connection
-    if (finding.code, finding.host, finding.other_host) != (error.code, error.host, error.other_host):
-        return False
-    clients = () if error.has_code(*SERVER_FAULTS) else (dependency.client_id,)
-    suspects = error.container_ids or dependency.server_ids.union(clients)
-    return not finding.container_ids or not finding.container_ids.isdisjoint(suspects)
-
-
-def _explain(symptom: Finding, error: Finding, *, is_starting: bool = False) -> Finding:
-    """Return a symptom without its own fix, which would blame the application."""
-    explained = replace(symptom, remedy="", fix_command="", explained_by=symptom.explained_by or error.code)
-    return explained.qualified_if(is_starting, Qualifier.STARTING)
 
 
 def _choose_qualifier(

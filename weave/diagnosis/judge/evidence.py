@@ -9,8 +9,7 @@ from collections.abc import Collection, Sequence
 from weave.api import codes
 from weave.api.diagnosis.findings import Basis, Finding, Qualifier
 from weave.api.diagnosis.severity import NOTE, is_broken, severity_of
-from weave.diagnosis.categories import LIMIT, MTU, QUEUE
-from weave.diagnosis.judge.causes import LINK
+from weave.diagnosis.categories import LIMIT, LINK, MTU, QUEUE
 from weave.diagnosis.observations import NetworkUsage
 
 PING_FAILURES = (codes.PACKET_LOSS, codes.PATH_FLAPPING, codes.LARGE_PINGS_LOST)

@@ -13,23 +13,29 @@ from weave.diagnosis.results import CheckResult
 
 MAX_LISTED = 3
 """The maximum number of untested ports and sites that a note names."""
+SITE_OUTAGES = (codes.SITE_DOWN, codes.SITE_WITHOUT_PROXY)
+"""The findings about a site that no proxy serves, so that the check does not visit it."""
 
 
-def site_findings(site: SiteObservations, paths: Sequence[CheckResult], reported: Sequence[Finding]) -> list[Finding]:
+def site_findings(
+    site: SiteObservations, paths: Sequence[CheckResult], reported: Sequence[Finding], *, is_served: bool
+) -> list[Finding]:
     """Return the faults of a site's backends for plain `weave check`, in which the hosts have `reported` others.
 
     If one proxy reaches the site, a policy that denies another proxy is intended.
     """
     if not all(result.errors for result in paths):
         paths = [result for result in paths if not (result.errors and result.errors[0].has_code(codes.POLICY_DENIES))]
-    findings = list(site.findings)
+    sites = frozenset({site.name})
+    findings = [replace(row, sites=sites) if row.has_code(*SITE_OUTAGES) else row for row in site.findings]
     known = {(finding.code, finding.host) for finding in reported}
     for result in paths:
         findings += [warning for warning in _list_further_causes(result) if (warning.code, warning.host) not in known]
         if not result.errors:
             continue
         fault = codes.SITE_PROBE_FAILED.finding(result.errors[0].host, name=site.name).with_root_cause(result.errors[0])
-        fault = replace(fault, container=result.errors[0].container)
+        fault = replace(fault, container=result.errors[0].container, path_hosts=frozenset(result.checked_hosts))
+        fault = fault if is_served else replace(fault, sites=sites)
         backends = (path.trace.destination.container for path in result.path_results)
         fault = fault.affecting(*(backend.container_id for backend in backends if backend is not None))
         is_starting = any(path.trace.destination.address in site.starting_ips for path in result.path_results)
@@ -75,7 +81,10 @@ def list_working_sites(probes: Sequence[IngressProbe]) -> frozenset[str]:
 
 def _attribute_to_site(fault: Finding, probe: IngressProbe) -> Finding:
     """Make the site the subject of a failed visit, unless a server or the whole proxy has failed."""
-    if not probe.proxy or fault.container is not None or fault.has_code(*PROXY_FAULTS):
+    if not probe.proxy:
+        return fault
+    fault = replace(fault, sites=frozenset({probe.target}))
+    if fault.container is not None or fault.has_code(*PROXY_FAULTS):
         return fault
     return replace(fault, subject=Subject.of_site(probe.target))
 

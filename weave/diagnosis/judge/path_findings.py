@@ -8,11 +8,14 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.diagnosis.check import PACKETS
-from weave.api.diagnosis.findings import Basis, Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.diagnosis.severity import OK, is_broken, severity_of
-from weave.diagnosis.categories import FILTER, LIMIT, QUEUE
+from weave.api.diagnosis.subjects import Directory
+from weave.diagnosis.categories import FILTER, LIMIT, LINK, QUEUE
 from weave.diagnosis.findings.paths.packets import SIZE
-from weave.diagnosis.judge.causes import LINK, as_cause_of
+from weave.diagnosis.judge.fault_table import LOSS_ROWS, SILENT_ROUTER_ROWS, Row, may_drop_packets
+from weave.diagnosis.judge.graph import FaultGraph
+from weave.diagnosis.judge.nodes import build_nodes
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,
     QUALITY,
@@ -32,8 +35,6 @@ DISPROVED_BY_REPLY = frozenset(
 LISTENER_FAULTS = (codes.LISTENER_MISSING, codes.LISTENER_WRONG_ADDRESS)
 DESTINATION_FAULTS = (codes.PROBES_UNANSWERED, codes.ONLY_PROXY_ANSWERED, codes.CONNECTION_REFUSED)
 """The verdicts on probes whose fix is on the destination's host."""
-SUSPECTS = frozenset({"container", "firewall", FILTER, LIMIT, QUEUE})
-"""The finding categories that may explain loss or latency. Reported as the cause if no definite cause is found."""
 
 
 def untested_request_warnings(path: PathCheckResult) -> Iterator[Finding]:
@@ -64,10 +65,18 @@ def partly_tested_warnings(destination: str, what: str, count: int, limit: int) 
 
 def path_findings(path: PathCheckResult) -> list[Finding]:
     """Return the findings for one path: root causes first, then unexplained symptoms."""
+    hosts = path.trace.hosts  # any of them may have lost the probes
+    return [
+        replace(finding, path_hosts=hosts) if finding.category in (PACKETS, QUALITY) else finding
+        for finding in _list_causes_and_symptoms(path)
+    ]
+
+
+def _list_causes_and_symptoms(path: PathCheckResult) -> list[Finding]:
     has_passed = is_path_working(path)
     causes = list(_findings_from_trace(path, has_passed=has_passed))
     if not has_passed:
-        causes = _merge_unresponsive_router_findings(causes)
+        causes = _link(causes, SILENT_ROUTER_ROWS)
     tests = [*_dns_and_quality_findings(path, causes), *_slow_connection_warnings(path)]
     quality = [finding for finding in tests if finding.category == QUALITY]
     # The probe bursts measure loss more accurately than the few probes of a port.
@@ -79,23 +88,14 @@ def path_findings(path: PathCheckResult) -> list[Finding]:
     symptoms = quality if has_passed else [*lost, *quality]
     if not symptoms:
         return [*(cause for cause in causes if cause.category not in (LIMIT, QUEUE)), *lost, *tests]
-    root_cause = _likeliest_cause(causes, symptoms[0])
-    if root_cause is None:
+    linked = _link([*causes, replace(symptoms[0], path_hosts=path.trace.hosts)], LOSS_ROWS)
+    if len(linked) > len(causes):  # no step of the trace explains the symptom
         return [*causes, *lost, *tests]
-    return [
-        *(_add_symptom_as_evidence(cause, symptoms[0]) if cause is root_cause else cause for cause in causes),
-        *(finding for finding in (*lost, *tests) if finding not in symptoms),
-    ]
+    return [*linked, *(finding for finding in (*lost, *tests) if finding not in symptoms)]
 
 
-def hosts_by_loss(paths: Sequence[PathCheckResult]) -> dict[str, set[str]]:
-    """Return, for the code of each finding about lost probes, the hosts on the paths that have that finding."""
-    hosts: dict[str, set[str]] = {}
-    for path in paths:
-        for finding in path_findings(path):
-            if finding.category in (PACKETS, QUALITY):
-                hosts.setdefault(finding.code, set()).update(direction.host for direction in path.trace.directions)
-    return hosts
+def _link(findings: Sequence[Finding], rows: Sequence[Row]) -> list[Finding]:
+    return [node.finding for node in FaultGraph(build_nodes(findings, Directory()), rows).list_nodes()]
 
 
 def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Finding]:
@@ -140,42 +140,6 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
             yield replace(step, host=step.host or source_host).qualified_if(is_disproved, Qualifier.PROBES_PASSED)
 
 
-def _likeliest_cause(causes: Sequence[Finding], symptom: Finding) -> Finding | None:
-    """Return the first error, or else the first warning about a link, a suspect or a full accept queue."""
-    errors = [cause for cause in causes if is_broken(cause)]
-    suspects = [cause for cause in causes if cause.category == LINK or _may_drop_packets(cause)]
-    if symptom.has_code(codes.PROBES_UNANSWERED):
-        suspects += [cause for cause in causes if cause.has_code(codes.SERVER_NOT_ACCEPTING)]
-    return next(iter(errors or suspects), None)
-
-
-def _may_drop_packets(step: Finding) -> bool:
-    """Return whether a step names something that drops packets, rather than a limit of the probes."""
-    is_about_probes = step.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_MATCHES_CLIENT, codes.FIREWALL_FILTERS_MAC)
-    return step.category in SUSPECTS and not is_about_probes and codes.basis_of(step) is not Basis.NOT_TESTED
-
-
-def _add_symptom_as_evidence(cause: Finding, symptom: Finding) -> Finding:
-    """Return a root cause with a symptom as its evidence. The cause is at least as severe as the symptom."""
-    measurement = symptom.evidence if symptom.category == QUALITY else ""
-    is_confirmed = cause.has_code(codes.TBF_BURST_TOO_SMALL) and symptom.has_code(codes.LARGE_REPLIES_NOT_TESTED)
-    explained = replace(as_cause_of(cause, symptom), evidence=cause.evidence or measurement or symptom.cause)
-    return explained.qualified_if(is_confirmed, Qualifier.EXPLAINS_FAILURE)
-
-
-def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
-    """Collapse the link failures caused by an unresponsive router into one finding about that router."""
-    unresponsive = next(
-        (finding for finding in causes if finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.TRACE_HOST_UNREACHABLE)),
-        None,
-    )
-    links = [finding for finding in causes if finding.category == LINK]
-    if unresponsive is None or not (links or unresponsive.has_code(codes.TRACE_HOST_UNREACHABLE)):
-        return causes
-    merged = replace(unresponsive, evidence=links[0].cause if links else "").qualified(Qualifier.EXPLAINS_FAILURE)
-    return [merged if cause is unresponsive else cause for cause in causes if cause not in links]
-
-
 def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator[Finding]:
     """Yield a finding for each trace step that reports a problem, on the source host and the destination host.
 
@@ -188,7 +152,7 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
     for direction, opposite in zip(directions, reversed(directions), strict=True):
         for step in direction.steps:
             is_disproved = has_passed and _would_probes_detect_fault(step, path)
-            is_suspect = is_lossy and _may_drop_packets(step)
+            is_suspect = is_lossy and may_drop_packets(step)
             may_drop_replies = not has_reply and step.has_code(*PORT_RULES)
             if severity_of(step) == OK or step.category == "names":  # real queries have tested DNS
                 continue
@@ -196,9 +160,10 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
                 continue  # a REDIRECT or TPROXY rule in the destination serves the port
             is_refuted = is_disproved and step.category in DISPROVED_BY_REPLY
             if is_broken(step) or is_suspect or may_drop_replies or not is_refuted:
-                yield replace(
-                    step, host=direction.host, other_host=opposite.host if step.category == LINK else ""
-                ).qualified_if(is_broken(step) and is_disproved, Qualifier.PROBES_PASSED)
+                finding = replace(step, host=direction.host, other_host=opposite.host if step.category == LINK else "")
+                is_fatal = step.has_code(codes.TRACE_HOST_UNREACHABLE) and not has_passed
+                finding = finding.qualified_if(is_fatal, Qualifier.EXPLAINS_FAILURE)
+                yield finding.qualified_if(is_broken(step) and is_disproved, Qualifier.PROBES_PASSED)
 
 
 def _would_probes_detect_fault(step: Finding, path: PathCheckResult) -> bool:

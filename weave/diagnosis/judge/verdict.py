@@ -3,27 +3,22 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from weave.api import codes
 from weave.api.diagnosis.check import CheckReport
 from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.diagnosis.severity import NOTE, WARNING, is_broken, severity_of
 from weave.api.diagnosis.subjects import Directory, Evaluation
+from weave.diagnosis.findings.dependencies import SERVER_NOT_READY
 from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
-from weave.diagnosis.judge.causes import (
-    link_host_findings,
-    link_path_causes,
-    link_unknown_hosts,
-    merge_host_findings,
-    merge_identical_findings,
-)
+from weave.diagnosis.judge.causes import fold_host_findings, link_host_findings, link_target_findings
 from weave.diagnosis.judge.check_result import build_check_result, combine_ip_versions, report_first_attempt
-from weave.diagnosis.judge.dependencies import attribute_to_server, link_dependencies, report_stopped_sites
+from weave.diagnosis.judge.dependencies import add_dependencies, report_stopped_sites
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
-from weave.diagnosis.judge.host_names import name_remote_hosts
+from weave.diagnosis.judge.fault_table import list_symptoms
 from weave.diagnosis.judge.ingress import ingress_findings, list_working_sites, site_findings
-from weave.diagnosis.judge.path_findings import hosts_by_loss
+from weave.diagnosis.judge.nodes import Node, build_nodes
 from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
+from weave.diagnosis.judge.render import fold_identical_findings, name_remote_hosts
 from weave.diagnosis.observations import (
     ConnectionObservations,
     DependencyObservations,
@@ -33,9 +28,6 @@ from weave.diagnosis.observations import (
 )
 from weave.diagnosis.recording import observations_to_json
 from weave.diagnosis.results import CheckResult, check_result_to_json
-
-REPEATED_BY = {codes.SITE_PROXY_MISSING.code: codes.SITE_WITHOUT_PROXY, codes.VIP_FAULT.code: codes.VIP_OWNERLESS}
-"""The findings of a router, each with the finding that repeats it for every site or address."""
 
 
 def build_report(observations: Observations, *, record: bool = False) -> CheckReport:
@@ -48,7 +40,7 @@ def build_report(observations: Observations, *, record: bool = False) -> CheckRe
 
 def build_evaluation(observed: NetworkObservations) -> Evaluation:
     """Evaluate the observations as `build_report` does, but merge no findings. The reader is on none of the hosts."""
-    findings = name_remote_hosts(link_host_findings(_list_network_findings(observed)), local_host="")
+    findings = name_remote_hosts(link_host_findings(_build_network_nodes(observed)), local_host="")
     peers = observed.directory.peers
     return Evaluation(
         errors=[finding for finding in findings if is_broken(finding)],
@@ -79,18 +71,24 @@ def judge(observations: Observations) -> CheckResult:
         for override in observations.name_overrides
     ]
     warnings = [warning.qualified(Qualifier.UNCONFIRMED) for warning in observations.endpoint_warnings]
-    findings = link_unknown_hosts([*overrides, *explained, *warnings], observations.unknown_hosts)
-    findings = link_path_causes(findings, observations.suspects, hosts_by_loss(result.path_results))
-    return replace(result, findings=findings)
+    nodes = build_nodes([*overrides, *_attribute_to_server(explained, result), *warnings], Directory())
+    return replace(result, findings=link_target_findings(nodes, observations.unknown_hosts, observations.suspects))
+
+
+def _attribute_to_server(findings: Sequence[Finding], result: CheckResult) -> list[Finding]:
+    """Name the destination's container in the errors that show a server that is not ready."""
+    container = result.path_results[0].trace.destination.container if result.path_results else None
+    return [replace(row, container=container) if row.has_code(*SERVER_NOT_READY) else row for row in findings]
 
 
 def _judge_network(observed: NetworkObservations) -> CheckResult:
-    findings = merge_host_findings(_list_network_findings(observed))
+    findings = fold_host_findings(link_host_findings(_build_network_nodes(observed)))
     return CheckResult(findings, observed.checked_hosts, observed.summary, observed.unresponsive_hosts)
 
 
-def _list_network_findings(observed: NetworkObservations) -> list[Finding]:
+def _build_network_nodes(observed: NetworkObservations) -> list[Node]:
     site_paths = {site.name: _judge_site_paths(site) for site in observed.sites}
+    served = list_working_sites(observed.ingress)
     findings = [
         *observed.findings,
         *(finding for address in observed.addresses for finding in address_findings(address)),
@@ -98,15 +96,12 @@ def _list_network_findings(observed: NetworkObservations) -> list[Finding]:
         *(
             finding
             for site in observed.sites
-            for finding in site_findings(site, site_paths[site.name], observed.findings)
+            for finding in site_findings(site, site_paths[site.name], observed.findings, is_served=site.name in served)
         ),
         *ingress_findings(observed.ingress, site_paths),
     ]
-    repeated = [REPEATED_BY[finding.code] for finding in findings if finding.code in REPEATED_BY]
-    findings = [finding for finding in findings if not finding.has_code(*repeated)]
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
-    findings = observed.directory.assign_subjects(report_stopped_sites(findings))
-    return _link_dependencies(findings, observed.dependencies, observed.directory)
+    return _add_dependencies(report_stopped_sites(findings), observed.dependencies, observed.directory)
 
 
 def _judge_site(observed: SiteObservations) -> CheckResult:
@@ -114,11 +109,10 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
     findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
     findings += ingress_findings(observed.ingress, {observed.name: results})
     findings += [finding for address in observed.addresses for finding in address_findings(address)]
-    findings = _link_dependencies(findings, observed.dependencies, Directory())
-    if any(severity_of(finding) != NOTE for finding in findings):  # a site that works needs no other host
-        findings = link_unknown_hosts(findings, observed.unknown_hosts)
+    nodes = _add_dependencies(findings, observed.dependencies, Directory())
+    has_problem = any(severity_of(node.finding) != NOTE for node in nodes)  # a site that works needs no other host
     return CheckResult(
-        merge_identical_findings(findings),
+        fold_identical_findings(link_target_findings(nodes, observed.unknown_hosts if has_problem else ())),
         sorted({host for result in results for host in result.checked_hosts}),
         observed.summary,
         path_results=[path for result in results for path in result.path_results],
@@ -126,14 +120,14 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
 
 
 def _judge_site_paths(site: SiteObservations) -> list[CheckResult]:
-    return [attribute_to_server(judge(connection)) for connection in site.connections]
+    return [judge(connection) for connection in site.connections]
 
 
-def _link_dependencies(
+def _add_dependencies(
     findings: Sequence[Finding], dependencies: Sequence[DependencyObservations], directory: Directory
-) -> list[Finding]:
+) -> list[Node]:
     results = [(dependency, judge(dependency.connection)) for dependency in dependencies]
-    return link_dependencies(findings, results, directory)
+    return add_dependencies(findings, results, directory)
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:
@@ -160,5 +154,5 @@ def _judge_without_probes(observed: ConnectionObservations) -> CheckResult:
 
 def may_have_cause_on_host(findings: Sequence[Finding]) -> bool:
     """Return whether some type of finding explains one of these findings, so that the hosts are worth reading."""
-    symptoms = {code for finding_type in codes.finding_types_by_code().values() for code in finding_type.explains}
+    symptoms = {*list_symptoms()}
     return any(finding.code in symptoms for finding in findings)

@@ -1,11 +1,13 @@
 """Walk the recorded flows from the containers that fail, and test each connection. A healthy network causes no work.
 
-The whole walk comes before the first probe, so that all connections are probed at the same time.
+The whole walk comes before the first probe, so that all connections are probed at the same time. The clients of one
+server share the search for that server, and only some of them send probes.
 """
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -15,11 +17,13 @@ from weave.api import codes
 from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
 from weave.api.errors import NotFound
 from weave.api.monitoring.flows import MAX_SINCE_S, FlowQuery
+from weave.api.text.formatting import abbreviate_list
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.diagnosis.checks.network_check import NetworkChecker
 from weave.diagnosis.findings.dependencies import (
     CLIENT_SYMPTOMS,
     FAILURES,
+    MAX_LISTED,
     RECENT_S,
     UsedServer,
     denial_finding,
@@ -46,10 +50,13 @@ from weave.system.concurrency import gather
 
 DEADLINE_S = 27.0
 """The time from the start of a check at which the connections are abandoned, so that the API does not time out."""
-MAX_CLIENTS = 8
+MAX_CLIENTS = 64
 """The number of containers at each depth of the walk."""
 MAX_DEPTH = 4
 MAX_CONNECTIONS = 48
+"""The number of connections that are probed."""
+MAX_CLIENTS_PER_SERVER = 8
+"""The number of clients that probe one port of a server."""
 MAX_SERVERS = 6
 """The number of server ports per client. The most recently used come first."""
 
@@ -93,45 +100,68 @@ class DependencyChecker:
         """Walk from each container that has symptoms among `findings`. `started_at` is the start of the check."""
         deadline = started_at + DEADLINE_S
         clients = [*_list_failing_proxies(self.status(), findings), *_list_clients(self.status(), findings)]
-        edges: list[_Connection] = []
+        walk = _Walk(self.status(), self.flows)
         with trio.move_on_at(deadline):
-            await _walk(self.status(), self.flows, clients, edges)
-        return await gather(partial(self._try_server, deadline), edges[:MAX_CONNECTIONS])
+            await walk.run(clients)
+        probed = _select_probed_connections(self.status(), walk.connections)
+        by_server: dict[str, list[_Connection]] = {}
+        for edge in walk.connections:
+            by_server.setdefault(edge.server.name, []).append(edge)
+        groups = await gather(partial(self._observe_clients, deadline, probed), [*by_server.values()])
+        unread = [self._report_unread(walk.unread)] if walk.unread else []
+        return [*(dependency for group in groups for dependency in group), *unread]
 
-    async def _try_server(self, deadline: float, edge: _Connection) -> DependencyObservations:
-        client, server, _ = edge
-        error: BaseException | str = "the check ran out of time"
-        with trio.move_on_at(deadline):
-            try:
-                return await self._observe_server(edge)
-            except* WeaveError as group:
-                error = group.exceptions[0]
-        target = f"the connection from {client.display_name} to {server.name}"
-        untested = self._without_probes(edge, [codes.ADDRESS_NOT_TESTED.finding(target=target, error=error)])
-        return DependencyObservations(client.container.container_id, "", server.name, untested)
-
-    async def _observe_server(self, edge: _Connection) -> DependencyObservations:
-        client, server, may_be_obsolete = edge
-        endpoints = _find_reachable_endpoints(self.status(), server)
-        host = endpoints[0].host if endpoints else server.host
-        server_ids = frozenset(_list_server_ids(server, endpoints))
-        dependency = partial(
-            DependencyObservations,
-            client.container.container_id,
-            f"{client.display_name} does not reach {_with_host(server.name, host)}",
-            server.name,
-            may_be_optional=may_be_obsolete or server.is_external,
-            server_ids=server_ids,
-            proxy_host=client.proxy_host,
+    def _report_unread(self, clients: Collection[_Client]) -> DependencyObservations:
+        names = abbreviate_list(sorted({client.display_name for client in clients}), MAX_LISTED)
+        finding = codes.ADDRESS_NOT_TESTED.finding(
+            target=f"the path to some servers of {names}", error="the check has reached its limit"
         )
+        return DependencyObservations(
+            "", "", "", ConnectionObservations("", "", self.status().nickname, findings=[finding])
+        )
+
+    async def _observe_clients(
+        self, deadline: float, probed: Sequence[_Connection], edges: Sequence[_Connection]
+    ) -> list[DependencyObservations]:
+        """Observe the connections to one server."""
+        server, absent = edges[0].server, []
+        if not (server.is_external or _find_reachable_endpoints(self.status(), server)):
+            with trio.move_on_at(deadline):
+                absent = await self.network.find_absent_containers(server.name)
+
+        async def observe(edge: _Connection) -> DependencyObservations:
+            error: BaseException | str = "the check ran out of time"
+            with trio.move_on_at(deadline):
+                try:
+                    await trio.lowlevel.checkpoint()  # the search for the server may have run out of time
+                    return await self._observe_connection(edge, absent, may_probe=edge in probed)
+                except* WeaveError as group:
+                    error = group.exceptions[0]
+            target = f"the connection from {edge.client.display_name} to {server.name}"
+            untested = self._without_probes(edge, [codes.ADDRESS_NOT_TESTED.finding(target=target, error=error)])
+            return self._describe(edge, untested)
+
+        return await gather(observe, edges)
+
+    async def _observe_connection(
+        self, edge: _Connection, absent: Sequence[Finding], *, may_probe: bool
+    ) -> DependencyObservations:
+        """`absent` has what the runtimes know about a server that has no endpoint."""
+        client, server, _ = edge
+        endpoints = _find_reachable_endpoints(self.status(), server)
+        dependency = partial(self._describe, edge)
         if not endpoints and not server.is_external:
-            return dependency(self._without_probes(edge, await self._explain_absence(edge)))
-        if not client.source:
-            return dependency(self._without_probes(edge, [denial_finding(server)] if server.is_denied else []))
+            return dependency(self._without_probes(edge, absent or self._explain_absence(edge)))
+        if not may_probe:
+            denials = [denial_finding(server)] if server.is_denied else []
+            return replace(
+                dependency(self._without_probes(edge, denials)), is_skipped=bool(client.source) and not denials
+            )
         if wrong_server := await self._resolve_shadowed_service(edge):
-            return replace(dependency(self._without_probes(edge, []), findings=wrong_server), summary="")
+            return replace(dependency(self._without_probes(edge, [])), findings=wrong_server, summary="")
         readiness = await self.startup.read_readiness(endpoints[0].address) if endpoints else Readiness()
-        hidden = unready_server_findings(server, host, readiness.unready) if len(server_ids) == 1 else []
+        is_single = len(_list_server_ids(server, endpoints)) == 1
+        hidden = unready_server_findings(server, _host_of(server, endpoints), readiness.unready) if is_single else []
         if hidden and readiness.unready is Unready.PAUSED:  # a probe would only show the symptom, a hung server
             return dependency(self._without_probes(edge, hidden))
         destination = server.address if server.is_external else server.name
@@ -139,16 +169,27 @@ class DependencyChecker:
         connection = await self.connections.observe_connection(client.source, destination, flow)
         if not client.proxy_host:
             hidden += moved_server_findings(server, {str(endpoint.address) for endpoint in endpoints})
-        return dependency(connection, findings=hidden, is_starting=readiness.is_starting)
+        return replace(dependency(connection), findings=hidden, is_starting=readiness.is_starting)
+
+    def _describe(self, edge: _Connection, connection: ConnectionObservations) -> DependencyObservations:
+        client, server, may_be_obsolete = edge
+        endpoints = _find_reachable_endpoints(self.status(), server)
+        return DependencyObservations(
+            client.container.container_id,
+            f"{client.display_name} does not reach {_with_host(server.name, _host_of(server, endpoints))}",
+            server.name,
+            connection,
+            may_be_optional=may_be_obsolete or server.is_external,
+            server_ids=frozenset(_list_server_ids(server, endpoints)),
+            proxy_host=client.proxy_host,
+        )
 
     def _without_probes(self, edge: _Connection, findings: Sequence[Finding]) -> ConnectionObservations:
         host = self.status().nickname
         return ConnectionObservations(edge.client.display_name, edge.server.name, host, findings=findings)
 
-    async def _explain_absence(self, edge: _Connection) -> list[Finding]:
+    def _explain_absence(self, edge: _Connection) -> list[Finding]:
         client, server, may_be_obsolete = edge
-        if absent := await self.network.find_absent_containers(server.name):
-            return absent
         if client.proxy_host:  # a proxy has also used the backends of removed sites
             return []
         # A client that only waits has a symptom for the IP of a removed server, but not for a lost host.
@@ -168,22 +209,47 @@ class DependencyChecker:
         return [replace(finding, host=source.host) for finding in findings]
 
 
-async def _walk(status: RouterStatus, flows: Flows, clients: Sequence[_Client], edges: list[_Connection]) -> None:
-    """Append the connections of some clients and of their servers, breadth first. The walk ends at a proxy."""
-    visited = {endpoint.container_id for endpoint in _list_proxies(status)}
-    for _ in range(MAX_DEPTH):
-        clients = clients[:MAX_CLIENTS]
-        visited.update(client.container.container_id for client in clients)
-        level = [edge for own in await gather(partial(_list_connections, status, flows), clients) for edge in own]
-        edges += level
-        servers = {
-            endpoint.overlay_endpoint.container_id: _as_suspect(status, endpoint.container, endpoint.overlay_endpoint)
-            for client, server, may_be_obsolete in level
-            if client.has_failed and not may_be_obsolete
-            for endpoint in _find_reachable_endpoints(status, server)
-            if endpoint.container is not None and endpoint.overlay_endpoint is not None
-        }
-        clients = [server for container_id, server in servers.items() if container_id not in visited]
+@dataclass(slots=True)
+class _Walk:
+    """The connections of some clients and of their servers. A cancelled walk keeps what it has read."""
+
+    status: RouterStatus
+    flows: Flows
+    connections: list[_Connection] = field(default_factory=list)
+    unread: set[_Client] = field(default_factory=set)
+    """The clients that may have further connections."""
+
+    async def run(self, clients: Sequence[_Client]) -> None:
+        """Read the connections breadth first. The walk ends at a proxy."""
+        visited = {endpoint.container_id for endpoint in _list_proxies(self.status)}
+        self.unread.update(clients)
+        for _ in range(MAX_DEPTH):
+            visited.update(client.container.container_id for client in clients)
+            read = clients[:MAX_CLIENTS]
+            listed = await gather(partial(_list_connections, self.status, self.flows), read)
+            self.unread -= {client for client, own in zip(read, listed, strict=True) if len(own) <= MAX_SERVERS}
+            level = [edge for own in listed for edge in own[:MAX_SERVERS]]
+            self.connections += level
+            servers = {
+                row.overlay_endpoint.container_id: _as_suspect(self.status, row.container, row.overlay_endpoint)
+                for client, server, may_be_obsolete in level
+                if client.has_failed and not may_be_obsolete
+                for row in _find_reachable_endpoints(self.status, server)
+                if row.container is not None and row.overlay_endpoint is not None
+            }
+            clients = [server for container_id, server in servers.items() if container_id not in visited]
+            self.unread.update(clients)
+
+
+def _select_probed_connections(status: RouterStatus, connections: Sequence[_Connection]) -> list[_Connection]:
+    """Return the connections that get probes. Each server gets its first client before any server gets a second."""
+    client_counts, ranked = Counter[tuple[str, str]](), []
+    for edge in connections:
+        if edge.client.source and (edge.server.is_external or _find_reachable_endpoints(status, edge.server)):
+            client_counts[edge.server.name, edge.server.port] += 1
+            ranked.append((client_counts[edge.server.name, edge.server.port], edge))
+    ranked.sort(key=lambda pair: pair[0])
+    return [edge for rank, edge in ranked if rank <= MAX_CLIENTS_PER_SERVER][:MAX_CONNECTIONS]
 
 
 async def _list_connections(status: RouterStatus, flows: Flows, client: _Client) -> list[_Connection]:
@@ -198,7 +264,7 @@ async def _list_connections(status: RouterStatus, flows: Flows, client: _Client)
     # A new container may no longer use the servers of its predecessors: it reaches others, or may have run for days.
     has_connected = any(server.own_flows and not server.is_denied for server in servers)
     may_differ = has_connected or client.has_exited
-    return [_Connection(client, server, may_differ and not server.own_flows) for server in servers[:MAX_SERVERS]]
+    return [_Connection(client, server, may_differ and not server.own_flows) for server in servers]
 
 
 def _list_proxies(status: RouterStatus) -> list[Endpoint]:
@@ -247,6 +313,10 @@ def _as_suspect(status: RouterStatus, container: ContainerRef, endpoint: Endpoin
     source = endpoint.workload if endpoint.workload and len(replicas) == 1 else endpoint.container_id[:SHORT_CHARACTERS]
     display_name = _with_host(container.workload or container.name, endpoint.nickname)
     return _Client(container, display_name, has_failed=True, source=source)
+
+
+def _host_of(server: UsedServer, endpoints: Sequence[TraceEndpoint]) -> str:
+    return endpoints[0].host if endpoints else server.host
 
 
 def _list_server_ids(server: UsedServer, endpoints: Sequence[TraceEndpoint]) -> set[str]:

@@ -5,7 +5,7 @@
               "k": the code of each step or finding; "y": of each probe verdict.
               "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP;
               "c": list of [index of a finding, container id, name]; "cw": the workload of each such container;
-              "ca": for each finding, the ids of the affected containers;
+              "ca": for each finding, the ids of the affected containers; "cs": the sites that fail with it;
               "j": for each step nil, or its lookup: [client IP, name, IPs, unresponsive nameservers, whether TCP]
 
 Unknown keys are ignored. Strings that are shown to users must be printable and are limited in length.
@@ -54,6 +54,7 @@ MAX_FINDINGS_CHARACTERS = 40_000
 """The total size limit for the findings of one host. A message has at most 64 KiB."""
 MAX_AFFECTED = 16
 """The affected containers of one finding. Further containers are usually replicas of the listed ones."""
+MAX_SITES = 64
 MAX_HOPS = 16
 MAX_PORTS = 16
 MAX_PODS = 8
@@ -137,6 +138,7 @@ _PROBES = row(_SHORT_TEXT, COUNT, COUNT, _RTT_MS, list_of(HOP, MAX_HOPS, truncat
 _POD_TARGETS = list_of(row(PACKED_IP, _OPEN_PORT), MAX_PODS)
 _HOST_SETTINGS = row(PORT, TEXT, list_of(_MAC, MAX_MACS, truncates=True))
 _NIC_MACS = list_of(_MAC, MAX_NICS, truncates=True)
+_SITES = list_of(_LONG_TEXT, MAX_SITES, truncates=True)
 _IP_VERSIONS = set_of(COUNT, 2)
 
 
@@ -234,6 +236,8 @@ def encode_findings(findings: Sequence[Finding], *, with_untested: bool = False)
     }
     if any(container.workload for container in containers.values()):
         body["cw"] = [container.workload[:MAX_TEXT] for container in containers.values()]
+    if any(finding.sites for finding in sent):
+        body["cs"] = [_SITES.encode(tuple(sorted(finding.sites))) for finding in sent]
     if any(affected):
         body["ca"] = affected[: len(rows)]
     return body
@@ -258,9 +262,14 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
         container = ContainerRef(container_id, name, _LONG_TEXT.decode(workload, "a workload"))
         findings[index] = replace(findings[index], container=container)
     affected = expect_list(body.get("ca", [[]] * len(rows)), "affected containers", size=len(rows))
+    sites = expect_list(body.get("cs", [[]] * len(rows)), "failing sites", size=len(rows))
     return [
-        finding.affecting(*list_of(_LONG_TEXT, MAX_AFFECTED).decode(ids, "container ids"))
-        for finding, ids in zip(findings, affected, strict=True)
+        replace(
+            finding,
+            affected_ids=frozenset(list_of(_LONG_TEXT, MAX_AFFECTED).decode(ids, "container ids")),
+            sites=frozenset(_SITES.decode(names, "sites")),
+        )
+        for finding, ids, names in zip(findings, affected, sites, strict=True)
     ]
 
 

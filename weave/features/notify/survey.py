@@ -52,7 +52,7 @@ class Fault:
     display_name: str
     """The subject's name in the all-clear."""
     sites: tuple[str, ...] = ()
-    """The sites that the finding affects, and those of the subject's host or Compose project."""
+    """The sites that fail for their visitors because of the fault."""
     is_warning: bool = False
 
 
@@ -172,11 +172,18 @@ class _SurveyBuilder:
         return any(peer in error.subject.peers or error.has_code(codes.MESH_ISOLATED) for error in errors)
 
     def _add_errors(self, *, has_lost_host: bool) -> None:
-        error_codes = {error.code for error in self._evaluation.errors}
+        roots = {error.fault: error for error in self._evaluation.errors if not error.explained_by}
         for error in self._evaluation.errors:
             if error.subject.scope is not Scope.HOST:
                 self._survey.failing.add(error.subject)
-            is_symptom = error.explained_by in error_codes or (has_lost_host and error.has_code(*ABSENCES))
+            root = roots.get(error.fault, error)
+            # A drained host has no incident, and need not be the one that has a missing container.
+            is_assumed = (
+                root.subject.scope is Scope.REACHABILITY
+                and error.has_code(*ABSENCES)
+                and not error.has_code(codes.SERVER_GONE)
+            )
+            is_symptom = (root is not error and not is_assumed) or (has_lost_host and error.has_code(*ABSENCES))
             if not is_symptom and error.subject.peers <= self._checked:
                 self._add_fault(error.subject, error)
 
@@ -224,19 +231,15 @@ class _SurveyBuilder:
                 return f"the host {host}"
 
     def _sites_of(self, subject: Subject, finding: Finding) -> tuple[str, ...]:
-        affected = set(finding.container_ids)
+        """Return the sites of a cause and of its symptoms. The finding about a lost host comes from presence."""
+        errors = self._evaluation.errors
         if subject.scope is Scope.REACHABILITY:
-            affected.update(
-                id_ for id_, row in self._evaluation.directory.workloads.items() if row.peer == subject.peer
-            )
-        project = subject.name.rpartition("/")[0] if subject.scope is Scope.WORKLOAD else ""
-        names = {
-            site["Name"]
-            for site in self._sites
-            if (project and site["Project"] == project)
-            or any(row["ContainerID"] in affected for row in site["Backends"])
-        }
-        return tuple(sorted(names))
+            faults = {
+                row.fault for row in errors if subject.peer in row.subject.peers or row.has_code(codes.MESH_ISOLATED)
+            }
+        else:
+            faults = {row.fault for row in self._findings if (row.subject, row.code) == (subject, finding.code)}
+        return tuple(sorted({site for error in errors if error.fault in faults for site in error.sites}))
 
 
 def _may_still_fail(warning: Finding) -> bool:

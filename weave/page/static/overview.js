@@ -33,9 +33,9 @@ export function overviewView(report) {
   const denied = connections().filter((row) => row.denied);
   const denials = summarise(denied, (end) => end.group);
   // The list of denied connections replaces the check's note about them.
-  const findings = rootCauses(currentCheck().Findings ?? []).filter(
-    (found) => !(found.Subject === "policy" && found.State === "note"),
-  );
+  const all = currentCheck().Findings ?? [];
+  const findings = rootCauses(all).filter((found) => !(found.Subject === "policy" && found.State === "note"));
+  const cards = findings.slice(0, MAX_FINDINGS).map((found) => finding(found, all));
   const hasContainers = Boolean(param("q")) && searched(data.containers, textOf).length > 0;
   const heading = title === "Healthy" ? "The network is healthy" : title;
   return [
@@ -43,7 +43,7 @@ export function overviewView(report) {
       "section",
       { key: "verdict", class: `verdict ${tone}`, "aria-label": "Verdict" },
       h("div", { class: "headline" }, h("h2", {}, heading), explanation && h("p", {}, explanation)),
-      findings.length > 0 && h("ul", { class: "findings" }, findings.slice(0, MAX_FINDINGS).map(finding)),
+      findings.length > 0 && h("ul", { class: "findings" }, cards),
       findings.length > MAX_FINDINGS && hint(`To list all ${findings.length} findings, run weave check.`),
     ),
     denials.length > 0 && deniedSection(denials),

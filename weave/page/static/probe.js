@@ -149,7 +149,7 @@ function result({ Verdict, Findings = [], Paths = [], Error: error = "" }) {
       h(
         "ul",
         { class: "findings" },
-        rootCauses(Findings).map((found) => finding({ ...found, Seen: withNames(found.Seen) })),
+        rootCauses(Findings).map((found) => finding({ ...found, Seen: withNames(found.Seen) }, Findings)),
       ),
     probes,
   ];

@@ -141,6 +141,7 @@ interface Finding {
   Command: string;
   Seen: string;
   ExplainedBy?: string;
+  Fault?: number;
   Breakdown?: { Summary: string; Hosts: Record<string, string> };
 }
 

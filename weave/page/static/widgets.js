@@ -5,6 +5,7 @@ import { plural } from "./format.js";
 import { data, nameOf } from "./model.js";
 import { href, navigate, param, redraw } from "./route.js";
 
+const MAX_SYMPTOMS = 3;
 const COPIED_MS = 1500;
 /** @type {Record<Finding["State"], [Tone, string]>} */
 const SEVERITIES = {
@@ -73,8 +74,13 @@ export function rootCauses(findings) {
   return findings.filter((found) => !found.ExplainedBy);
 }
 
-/** Return a finding of `weave check` with its fix. @param {Finding} found */
-export function finding(found) {
+/**
+ * Return a root cause of `weave check`, with its fix and its symptoms.
+ * @param {Finding} found
+ * @param {Finding[]} findings all findings of the check
+ */
+export function finding(found, findings) {
+  const symptoms = findings.filter((row) => row.ExplainedBy && row.Fault === found.Fault && row.Cause !== found.Seen);
   const [tone, label] = SEVERITIES[found.State];
   const [, before, quoted] = (!found.Command && /^(.*)`([^`]+)`$/.exec(found.Remedy)) || [];
   const [remedy, fix] = quoted ? [before ?? "", quoted] : [found.Remedy, found.Command];
@@ -97,6 +103,8 @@ export function finding(found) {
     ),
     hosts.map(([host, text]) => h("p", {}, h("b", {}, `${host}: `), prose(text))),
     found.Seen && hint("Evidence: ", prose(found.Seen)),
+    symptoms.slice(0, MAX_SYMPTOMS).map((row) => hint("Symptom: ", prose(row.Cause))),
+    symptoms.length > MAX_SYMPTOMS && hint(`${plural(symptoms.length - MAX_SYMPTOMS, "more symptom")}.`),
     (remedy || fix) && h("p", {}, h("b", {}, fixLabel), prose(advice)),
     fix && command(fix),
     found.Code && hint("Code: ", h("code", {}, found.Code)),

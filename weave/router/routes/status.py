@@ -3,7 +3,7 @@
 from weave.api.diagnosis.trace import render_trace
 from weave.api.errors import FeatureDisabled, NotFound
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, OperationTable
-from weave.api.server.replies import ApiReply
+from weave.api.server.replies import DONE, ApiReply
 from weave.api.text.check import render_check
 from weave.api.text.status import PARTS, render_overview, render_status_page, status_page_to_json
 from weave.router.control import RouterControl
@@ -96,6 +96,33 @@ async def _run_check(control: RouterControl, call: ApiCall) -> ApiReply:
             call.text_argument("from"), call.text_argument("to"), call.text_argument("port"), record=record
         )
     return ApiReply(render_check(check_report), check_report)
+
+
+@_api.route(
+    "GET",
+    "/check/quotes",
+    "Quote the state and the log of failing containers",
+    "lines as [source, text], by container ID; they may have secrets",
+    ArgumentSpec("container", ArgumentType.TEXTS, "The full ID of a container on any host.", "4f1c", required=True),
+    ArgumentSpec("age", ArgumentType.DURATION, "The time since the start of the check.", "2s"),
+    may_wait_for_peers=True,
+)
+async def _quote_containers(control: RouterControl, call: ApiCall) -> ApiReply:
+    containers, age_s = call.list_argument("container"), call.int_argument("age") or 0
+    return ApiReply(json_value=await control.components.diagnosis.quote_containers(containers, age_s))
+
+
+@_api.route(
+    "POST",
+    "/check/accept",
+    "Accept that clients no longer reach a proxy",
+    "nothing",
+    ArgumentSpec("port", ArgumentType.TEXT, "The proxy's host and its published TCP port.", "vps:443", required=True),
+    may_wait_for_peers=True,
+)
+async def _accept_closed_port(control: RouterControl, call: ApiCall) -> ApiReply:
+    await control.components.diagnosis.accept_closed_port(call.text_argument("port") or "")
+    return DONE
 
 
 @_api.route(

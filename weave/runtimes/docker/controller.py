@@ -196,6 +196,7 @@ def build_docker_integration(
     provisioner = NetworkProvisioner(daemon, networks)
     failures = DockerFailures(daemon, cache, provisioner.unusable_networks, network_names, networks.network_reports)
     runtime_inventory.failure_sources.subscribe(failures.list_findings)
+    runtime_inventory.quote_sources.subscribe(failures.quote_container)
     driver = DockerDriver(
         local_peer=local_peer,
         daemon=daemon,

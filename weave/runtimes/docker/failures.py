@@ -18,6 +18,7 @@ import trio
 
 from weave.api import codes
 from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, FindingType, Qualifier
+from weave.api.diagnosis.quotes import Quote
 from weave.api.monitoring.workloads import compose_workload_of
 from weave.api.networks import NetworkReport
 from weave.errors import EnvironmentFailure
@@ -30,6 +31,7 @@ from weave.runtimes.docker.client.events import SIGNAL, ContainerEvent
 from weave.runtimes.docker.containers.cache import ContainerCache
 from weave.runtimes.docker.containers.container import NOT_INSPECTED, DockerContainer
 from weave.runtimes.docker.containers.desired_state import Deployment, DesiredState, ExitHistory, is_finished_job
+from weave.runtimes.docker.containers.quotes import read_quotes
 from weave.runtimes.docker.driver.ipam import DEFERRED
 from weave.runtimes.docker.driver.protocol import Request
 from weave.runtimes.docker.releases import read_deployments
@@ -153,6 +155,12 @@ class DockerFailures:
             if container.is_running
             for network in self._list_lost_networks(container, names)
         ]
+
+    async def quote_container(self, container_id: str, age_s: float) -> list[Quote]:
+        """Return the quotes of a container. Only its full ID is accepted, which a peer cannot guess."""
+        if container_id not in self._cache.containers:
+            return []
+        return await read_quotes(self._daemon.engine, container_id, age_s)
 
     async def _list_unread_sources(self, deployments: Mapping[str, Deployment]) -> list[Finding]:
         """Return a finding for each source that could hide a failure."""

@@ -1,5 +1,6 @@
 """`weave check`: what is printed, how it ends, and what it says without a router."""
 
+import gzip
 import json
 import os
 import signal
@@ -7,6 +8,7 @@ import socket
 import subprocess
 import sys
 import tarfile
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,7 +18,7 @@ from tests.scripts import read_script
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import ContainerRef, Finding
 from weave.api.traffic.sites import NO_SITES
 from weave.cli.diagnosis import check, liveness, site_check
 from weave.diagnosis.judge.verdict import build_report
@@ -97,6 +99,7 @@ def test_an_archive_about_a_site_that_is_down_has_the_files_of_each_host(
     with tarfile.open(path) as archive:
         assert "weave-check/h1/router.log" in archive.getnames()
     replayed = run("check", "--replay", str(path))
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)  # a replay has no quotes
     assert (replayed.exit_code, replayed.stdout) == (1, run("check", "a.example.com").stdout)
 
 
@@ -170,3 +173,35 @@ def test_a_hung_router_is_distinguished_from_a_working_router(tmp_path: Path) ->
 def test_conflicting_arguments_are_a_usage_error(socket_path: Path, run: Run, line: str, message: str) -> None:
     result = run(*line.split())
     assert (result.exit_code, message in result.stderr) == (2, True)
+
+
+@pytest.fixture
+def crashed(router: FakeControl, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let root's check find a crashed container."""
+    observed = NetworkObservations([replace(STOPPED[0], container=ContainerRef("c9", "db"))], ["h1"])
+    monkeypatch.setattr(check, "_run_check", lambda *_args, record=False: build_report(observed, record=record))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+
+
+@pytest.mark.usefixtures("crashed")
+def test_only_the_text_of_root_has_a_log(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run("check").stdout.splitlines()[1:] == ["  log: a secret of c9"]
+    assert "secret" not in run("check", "--json").output
+    run("check", "--save", str(bundle := tmp_path / "bundle.tar.gz"))
+    assert b"a secret" not in gzip.decompress(bundle.read_bytes())
+    assert "secret" not in run("check", "--replay", str(bundle)).output
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    assert "secret" not in run("check").output
+
+
+def test_a_closed_port_can_be_accepted(router: FakeControl, run: Run) -> None:
+    assert run("check", "--accept", "h1:80").exit_code == 0
+    assert run("check", "--accept", "h1:81").exit_code == 1
+    assert run("check", "--accept", "h1:80", "--watch").exit_code == 2
+
+
+@pytest.mark.usefixtures("crashed")
+def test_the_findings_that_the_deployer_has_selected_get_their_quotes(run: Run) -> None:
+    findings = json.dumps(json.loads(run("check", "--json").stdout)["Findings"])
+    assert run("check", "--quote", stdin=findings).stdout == run("check").stdout
+    assert run("check", "--quote", stdin="[1]").exit_code == 1

@@ -48,12 +48,17 @@ def test_a_healthy_check_is_one_line_that_says_what_was_not_tested() -> None:
     assert "tcp/5432: 3 answered" in render_page(healthy, SCREEN, is_verbose=True)
 
 
-def test_symptoms_and_milder_findings_need_verbose() -> None:
+def test_each_cause_is_a_block_with_its_symptoms_and_no_warning_is_hidden() -> None:
     symptom = replace(codes.PEER_UNREACHABLE.finding("h1", peer="h2"), explained_by="npc-stopped")
-    report = check_report([codes.NPC_STOPPED.finding("h1"), symptom, codes.HOST_DRAINED.finding("h1")], hosts=["h1"])
+    timeout = codes.HOST_CHECK_TIMED_OUT.finding("h2", what="the firewall", error="no result")
+    report = check_report([codes.NPC_STOPPED.finding("h1"), *[symptom] * 5, timeout], hosts=["h1"])
     assert render_page(report, SCREEN).splitlines()[1:] == [
-        "  fix:  start weave-npc",
-        "--verbose shows 2 more findings",
+        *["  symptom:  on h1: the router of h2 cannot be reached"] * 3,
+        "  symptom:  --verbose shows 2 more",
+        "  fix:      start weave-npc",
+        "",
+        "?[host-check-timed-out] on h2: cannot check the firewall on this host in time: no result",
+        "  fix:  reduce the CPU load of this host",
         "`weave help npc-stopped` explains the code",
     ]
     assert "caused by:  npc-stopped" in render_page(report, SCREEN, is_verbose=True)

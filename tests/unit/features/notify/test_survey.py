@@ -69,15 +69,55 @@ def outcome(result: Survey, subject: Subject, code: str = "") -> Outcome | None:
     return result.outcome_of(Incident("phone", subject, "", code, 0))
 
 
-def test_a_crash_names_the_sites_of_its_project() -> None:
-    sites = [{"Name": f"{project}.example.com", "Project": project, "Backends": []} for project in ("shop", "blog")]
-    assert {
-        key.subject: describe_fault(fault) for key, fault in survey(crash("home2"), Sites=sites).faults.items()
-    } == {
-        DATABASE: "BROKEN on home2: the container shop-db-1 is stopped or restarting: Exited (3) 5 seconds ago. "
-        "It affects shop.example.com. "
-        "Fix: start the container; if it keeps exiting, read `docker logs shop-db-1`"
-    }
+def visit(site: str, service: str) -> IngressProbe:
+    """Return a visit that a container of the VPS answers with 500."""
+    fault = codes.SITE_APPLICATION_ERROR.finding("vps", backend=service, name=site, response="the status 500")
+    return IngressProbe("vps", site, "edge/traefik", replace(fault, container=container("vps", service)))
+
+
+def test_a_crash_names_only_the_sites_whose_visits_have_failed() -> None:
+    sites = [{"Name": name, "Project": "shop", "Backends": []} for name in ("a.example.com", SHOP.name)]
+    inputs = {"dependencies": [dependency(DATABASE_DOWN)], "ingress": [visit("a.example.com", "web"), SERVED]}
+    [fault] = survey(crash("home2"), Sites=sites, **inputs).faults.values()
+    assert describe_fault(fault).endswith("Exited (3) 5 seconds ago. It affects a.example.com.")
+
+
+def test_a_dead_host_is_one_fault_that_affects_the_sites_of_other_hosts_too() -> None:
+    states = [
+        kind.finding(host, other_host="home2", peer="home2")
+        for kind in (codes.PEER_UNREACHABLE, codes.PEER_DOWN)
+        for host in ("vps", "office1")
+    ]
+    down = replace(SITE_DOWN, sites=frozenset({SHOP.name}))
+    inputs = {"dependencies": [dependency(DATABASE_GONE)], "ingress": [visit("a.example.com", "web")], "Sites": SITES}
+    [(key, fault)] = survey(*states, down, lost=P2, **inputs).faults.items()
+    assert (key.subject, fault.sites) == (Subject(Scope.REACHABILITY, P2), ("a.example.com", SHOP.name))
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_the_dead_links_of_one_host_are_one_fault_in_any_order(order: int) -> None:
+    links = [
+        codes.LINK_NO_REPLY.finding(host, other_host="home2", peer="home2", port=6783) for host in ("vps", "office1")
+    ]
+    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding("vps", proxy="p", url=SHOP.name, backend="db", error="timeout")
+    lost = replace(SERVED, fault=replace(fault, container=container("home2")))
+    [(key, found)] = survey(*links[::order], ingress=[lost], Endpoints=RUNNING).faults.items()
+    assert (key.subject, found.sites) == (LINK, (SHOP.name,))
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        codes.ADDRESS_NOT_TESTED.finding(target="the connection", error="the check ran out of time"),
+        codes.CAUSE_UNKNOWN.finding("vps"),
+    ],
+    ids=["not probed", "lost"],
+)
+def test_a_dead_link_explains_a_client_whose_probes_show_no_cause(result: Finding) -> None:
+    link = codes.LINK_NO_REPLY.finding("vps", other_host="home2", peer="home2", port=6783)
+    inputs = {"dependencies": [dependency(result)], "ingress": [visit("a.example.com", "web")], "Endpoints": RUNNING}
+    [(key, fault)] = survey(link, **inputs).faults.items()
+    assert (key.subject, fault.sites) == (LINK, ("a.example.com",))
 
 
 def test_an_absent_host_that_only_the_ring_names_is_a_fault_until_it_is_removed() -> None:
@@ -108,7 +148,7 @@ def test_a_denial_is_a_fault_of_its_client() -> None:
 def test_a_crash_is_reported_as_the_fault_of_its_missing_server(cause: Finding) -> None:
     [(key, fault)] = survey(crash("vps", "web"), dependencies=[dependency(cause)]).faults.items()
     assert key == (DATABASE, cause.code)
-    assert describe_fault(fault).startswith(f"BROKEN on home2: shop/web does not reach shop/db: {cause.cause}. Fix: ")
+    assert describe_fault(fault).startswith(f"BROKEN on home2: shop/web does not reach shop/db: {cause.cause}.")
 
 
 def test_an_unrelated_fault_hides_no_crash() -> None:
@@ -151,6 +191,19 @@ def test_a_lost_host_hides_only_its_symptoms() -> None:
 
 def test_a_warning_and_a_drained_host_are_no_faults() -> None:
     assert not survey(FULL_DISK.qualified(Qualifier.DEGRADED), lost=P3, absences={P3: Absence(is_removed=False)}).faults
+
+
+def test_a_drained_host_hides_no_missing_proxy() -> None:
+    findings = UNREACHABLE.qualified(Qualifier.UNUSED), codes.SITE_PROXY_MISSING.finding(workload="edge/traefik")
+    assert subjects(survey(*findings, lost=P2, absences={P2: Absence(is_removed=False)})) == [NETWORK]
+    assert subjects(survey(*findings, lost=P2)) == [Subject(Scope.REACHABILITY, P2)]
+
+
+def test_a_host_without_peers_is_not_the_cause_of_its_outages() -> None:
+    alone = codes.MESH_ISOLATED.finding("vps", port=6783).qualified(Qualifier.UNUSED)
+    dead = codes.PUBLISHED_PORT_DEAD.finding("vps", target="tcp/80", client="vps")
+    missing = codes.SITE_PROXY_MISSING.finding(workload="edge/traefik")
+    assert {key.code for key in survey(alone, dead, missing).faults} == {dead.code, missing.code}
 
 
 def test_a_stopped_docker_is_a_fault_unless_its_host_is_drained() -> None:

@@ -117,6 +117,19 @@ class DockerApiClient:
         deadline_s: float = DEADLINE_S,
     ) -> object:
         """Send a request and return the JSON response. Raise `EnvironmentFailure` with Docker's reason on an error."""
+        content = await self.fetch(method, *segments, query=query, body=body, deadline_s=deadline_s)
+        with translate_parse_errors("/".join(segments)):
+            return json.loads(content) if content else None
+
+    async def fetch(
+        self,
+        method: str,
+        *segments: str,
+        query: Mapping[str, str | list[str]] | None = None,
+        body: object = None,
+        deadline_s: float = DEADLINE_S,
+    ) -> bytes:
+        """Send a request as `call` does, and return the body of the response."""
         if not self._api_version:
             self._api_version = await self._query_api_version(deadline_s)
 
@@ -136,8 +149,7 @@ class DockerApiClient:
             raise NoSuchObject(f"Docker reported: {_read_error_message(response)}")
         if response.status >= 400:
             raise EnvironmentFailure(f"Docker rejected the request: {_read_error_message(response)}")
-        with translate_parse_errors("/".join(segments)):
-            return json.loads(response.body) if response.body else None
+        return response.body
 
     async def negotiate_api_version(self, deadline_s: float = DEADLINE_S) -> str:
         """Negotiate and return the API version. Raise `EnvironmentFailure` if Docker does not respond."""

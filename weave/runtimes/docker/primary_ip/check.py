@@ -18,6 +18,7 @@ from weave.net.host import inspection
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.netlink.netfilter.conntrack import NatEntry
 from weave.nft.conntrack import read_entries
 from weave.nft.foreign.reader import has_filter_tables, read_ruleset
 from weave.nft.header_rewrites import can_rewrite_headers
@@ -28,7 +29,8 @@ from weave.runtimes.docker.primary_ip import findings
 from weave.runtimes.docker.primary_ip.flow_findings import gateway_bridge_findings, two_identity_findings
 from weave.runtimes.docker.primary_ip.host_rules import host_rule_findings
 from weave.runtimes.docker.primary_ip.state import ContainerNat
-from weave.system.readings import CommandTimeout
+from weave.system.linux.proc_net import parse_counters
+from weave.system.readings import THREAD_NET, CommandTimeout, read_text
 from weave.traffic.services.publish.listeners import read_listeners
 
 DEADLINE_S = 10.0
@@ -115,8 +117,7 @@ def _read_findings(
         names_by_mac = {link.mac: link.name for link in inspection.list_links(netlink)}
         routes = inspection.list_main_routes(netlink)
         addresses = [address.cidr for address in inspection.list_addresses(netlink)]
-    with Netlink(NETLINK_NETFILTER) as netlink:
-        flows = [*islice(read_entries(netlink), MAX_FLOWS)]
+    flows = _read_flows() if nat.primary_by_previous_ip or _may_have_outbound_flows() else []
     results = [*findings.route_findings(container, routes, attachments, guarded_ips)]
     results += two_identity_findings(container.name, nat, flows)
     results += gateway_bridge_findings(container.name, nat, addresses, flows)
@@ -127,3 +128,14 @@ def _read_findings(
     if interfaces and has_filter_tables():
         results += findings.firewall_findings(container, nat, interfaces, read_ruleset())
     return results
+
+
+def _may_have_outbound_flows() -> bool:
+    """Return whether the container has ever connected or sent a datagram. A conntrack dump takes 10 ms."""
+    counters = parse_counters(read_text(THREAD_NET / "snmp")) | parse_counters(read_text(THREAD_NET / "snmp6"))
+    return any(counters.get(name) for name in ("TcpActiveOpens", "UdpOutDatagrams", "Udp6OutDatagrams"))
+
+
+def _read_flows() -> list[NatEntry]:
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        return [*islice(read_entries(netlink), MAX_FLOWS)]
