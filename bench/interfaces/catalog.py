@@ -7,6 +7,7 @@ Commands that change the machine or wait for an operator are left out: `install`
 import json
 import math
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -16,6 +17,7 @@ from bench.containers.attach import Host, Plugin, compiled
 from bench.containers.docker_clusters import CLIENT_HOST, NETWORK
 from bench.interfaces.dry_run import time_dry_run
 from bench.interfaces.network import Network, Sample
+from bench.interfaces.sites import SITE_COUNT, serve_sites
 from bench.testbed.processes import combined_pss_mib
 from tests.lab.browser import browser
 from tests.lab.dockerd import IMAGE
@@ -46,6 +48,8 @@ class Interface:
     max_baseline_size: float = math.inf
     """The baseline would need minutes in a larger network."""
     is_published: bool = False
+    fixture: Callable[[Network], AbstractContextManager[object]] = nullcontext
+    """Adds what only this interface needs to a network, for all rounds."""
 
 
 def _time_commands(lines: tuple[str, ...], network: Network, _is_broken: bool) -> Sample:
@@ -137,6 +141,15 @@ INTERFACES = (
         reads_health=True,
         in_minimal_network=True,
         is_published=True,
+    ),
+    Interface(
+        f"`weave check` with {SITE_COUNT} sites",
+        _time_check,
+        minimal_goal=1500,
+        in_minimal_network=True,
+        in_larger_networks=False,
+        max_baseline_size=0,
+        fixture=serve_sites,
     ),
     _command("check web-1 db-2 tcp/80", share=1 / 3, reads_health=True, is_published=True),
     _command("ping web-1 web-2"),

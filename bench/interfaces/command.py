@@ -131,8 +131,14 @@ class Sampler:
     def _measure_case(self, case: Case) -> None:
         title = f"{case.interface.name}, {case.network}"
         print(title, file=sys.stderr, flush=True)
-        in_parallel(Network.wait_until_quiet, self._networks.values())
         sides = list(self._networks) if case.size <= case.interface.max_baseline_size else [CURRENT]
+        with ExitStack() as stack:
+            for side in sides:
+                stack.enter_context(case.interface.fixture(self._networks[side]))
+            in_parallel(Network.wait_until_quiet, self._networks.values())
+            self._take_samples(case, title, sides)
+
+    def _take_samples(self, case: Case, title: str, sides: list[str]) -> None:
         deadline = time.monotonic() + self._budget_s * (PUBLISHED_BUDGET_FACTOR if case.interface.is_published else 1)
         for _ in range(self._rounds):
             for side in sides.copy():
