@@ -135,7 +135,16 @@ def test_each_platform_gets_its_own_build_and_an_equal_image_is_not_sent() -> No
         "b": HostState({}, "/srv", platform="arm64"),
     }
     plan = plan_images("shop", ImageRequest(built=built), dict.fromkeys("ab", build_release({"web": WEB})), states, ())
-    assert [(type(step).__name__, step.image.id) for step in plan.steps] == [("Tag", "own"), ("Send", "arm64")]
+    tag, send = plan.steps
+    assert ((tag.host, tag.source), (send.host, send.image.id)) == (("a", "own"), ("b", "arm64"))
+
+
+def test_an_image_with_two_names_is_sent_once() -> None:
+    built = {(name, "amd64"): Image("id", content="same") for name in ("app:latest", "worker:latest")}
+    releases = {"a": build_release({"web": WEB, "worker": service(image="worker")})}
+    plan = plan_images("shop", ImageRequest(built=built), releases, {"a": HostState({}, "/srv", platform="amd64")}, ())
+    send, tag = plan.steps
+    assert (type(send), tag.source, tag.pin.name) == (Send, send.pin.tag, "worker:latest")
 
 
 def test_a_selected_service_needs_the_build_of_its_image() -> None:

@@ -23,6 +23,7 @@ from weave.deployer.compose.project import Project, add_dependencies
 from weave.deployer.compose.state import PLATFORM, Image
 from weave.deployer.ssh import CHUNK_BYTES, LONG_STEP_TIMEOUT_S, Host
 from weave.errors import EnvironmentFailure, LocalError
+from weave.system.progress import show_progress
 
 MAX_CONNECTIONS = 32
 """The limit on Compose's concurrent connections to a host's Docker. One build needs about ten in all."""
@@ -100,7 +101,7 @@ class Builder:
     def _build_locally(self, hosts: Collection[Host]) -> dict[tuple[str, str], Image]:
         """Build each image for the platforms of its hosts, and return the images by name and platform."""
         try:
-            self._read_docker("version", "--format={{.Server.Version}}")
+            own_platform = self._read_docker("version", "--format={{.Server.Os}}/{{.Server.Arch}}").decode().strip()
         except EnvironmentFailure as exc:
             raise EnvironmentFailure(
                 f"building {', '.join(self._services.values())} needs a Docker daemon on this machine; --no-build "
@@ -110,16 +111,34 @@ class Builder:
         built = {}
         for platform, names in names_by_platform.items():
             click.echo(f"build {', '.join(names)} for {platform}")
-            if not self._build([self._services[name] for name in names], platform, os.environ):
+            originals = {name: self._find_original(name) for name in names}
+            services = dict.fromkeys(originals.values())
+            with show_progress(f"build {', '.join(services)}", on_terminal=False):
+                has_built = self._build(list(services), platform, os.environ)
+            if not has_built:
+                is_foreign = own_platform.rpartition("/")[2] not in _list_architectures(platform)
+                advice = f". This machine is {own_platform}; {_ON_HOSTS}" if is_foreign else ""
                 raise EnvironmentFailure(
-                    f"cannot build for {platform}, see above. Nothing was changed; if this machine has another "
-                    f"platform, {_ON_HOSTS}"
+                    f"cannot build {', '.join(services)} for {platform}, see above. Nothing was changed{advice}"
                 )
-            for name in names:
-                built[name, platform] = self._inspect(name, platform)
+            for name, service in originals.items():
+                original = canonicalize(self._project.image_of(service))
+                built[name, platform] = self._inspect(original, platform)
+                if original != name:
+                    self._read_docker("tag", "--", original, name)
                 if len(names_by_platform) > 1:  # the containerd store may delete the image at the next build
                     self.save(name, built[name, platform])
         return built
+
+    def _find_original(self, name: str) -> str:
+        """Return the first service with the same `build` as an image. Compose would label each service's image."""
+        services = self._project.services
+        own = services[self._services[name]]
+        return min(
+            other
+            for other in services
+            if all(services[other].get(key) == own.get(key) for key in ("build", "platform"))
+        )
 
     def _group_by_platform(self, hosts: Collection[Host]) -> dict[str, list[str]]:
         with ThreadPoolExecutor() as pool:
@@ -166,7 +185,7 @@ class Builder:
 
 
 def _list_architectures(platform: str) -> list[str]:
-    architecture = platform.split("/")[1]
+    architecture = platform.partition("/")[2].partition("/")[0]
     return [architecture, {"x86_64": "amd64", "aarch64": "arm64"}.get(architecture, architecture)]
 
 

@@ -65,7 +65,8 @@ class Tag:
     """Pin an image that a host has."""
 
     host: str
-    image: Image
+    source: str
+    """The image's ID, or the pin under which it has just been sent; the two image stores give it different IDs."""
     pin: Pin
 
     def describe(self) -> str:
@@ -352,7 +353,10 @@ class _Resolver:
         built = self._request.built.get((use.name, use.platform))
         if own := next((image for image in (*running, *images.values()) if image.content == pin.content), None):
             images[pin.tag] = own
-            self._steps.append(Tag(use.host, own, pin))
+            sent = (
+                step for step in self._steps if isinstance(step, Send) and (step.host, step.image) == (use.host, own)
+            )
+            self._steps.append(Tag(use.host, next((step.pin.tag for step in sent), own.id), pin))
         elif built:
             images[pin.tag] = built
             self._steps.append(Send(use.host, built, pin, use.platform))

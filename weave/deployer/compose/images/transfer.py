@@ -19,7 +19,7 @@ from weave.deployer.compose.state import LedgerEntry
 from weave.deployer.ssh import Result
 from weave.errors import EnvironmentFailure
 
-_TAG = load_script("images/ledger") + 'pin "$1" "$2" pinned'
+_TAG = load_script("images/ledger") + 'id=$(id_of "$1"); pin "$id" "$2" pinned'
 _BEFORE_BUILD = load_script("images/ledger") + 'list_known "$1"'
 _DURING_BUILD = load_script("images/ledger") + 'cat; record "$1"'
 
@@ -33,7 +33,7 @@ def run_step(host: ProjectHost, step: ImageStep, builder: Builder | None) -> Non
             assert builder is not None
             _build(host, step, builder)
         case Tag():
-            host.run_step(step.describe(), _TAG, step.image.id, step.pin.tag)
+            host.run_step(step.describe(), _TAG, step.source, step.pin.tag)
         case Send():
             assert builder is not None
             _send(host, step, builder.save(step.pin.name, step.image))
