@@ -12,10 +12,11 @@ from collections.abc import Callable, Collection, Generator, Iterable, Mapping, 
 from contextlib import nullcontext
 from dataclasses import replace
 
-from weave.deployer.compose.commands import choose_rollback
+from weave.deployer.compose.commands import choose_down, choose_rollback
+from weave.deployer.compose.data import places
 from weave.deployer.compose.data.moves import Storage, Survey, extend_probes
 from weave.deployer.compose.deployment import Deployment, Target
-from weave.deployer.compose.history import Command, Entry, History
+from weave.deployer.compose.history import History
 from weave.deployer.compose.images.resolver import ImageRequest
 from weave.deployer.compose.planning.plan import Intent
 from weave.deployer.compose.planning.updates import Method, Update
@@ -158,6 +159,7 @@ class MemoryHost:
             last_started=self.last_started,
             releases={number: release for number, release in self.releases.items() if number in record.history},
             volumes=frozenset(self.disk),
+            volume_definitions={name: {"Driver": "local"} for name in self.disk if name.isalpha()},
             images=dict(self.images),
             contents={state.normalize(source): FILLED if source in self.disk else MISSING for source in sources},
         )
@@ -216,6 +218,12 @@ class MemoryHost:
     def write_record(self, record: Record, _linked: int | None) -> None:
         self.world.tick()
         self.record, self.last_started = json.dumps(format_record(record)), []
+
+    def delete_volumes(self, names: Sequence[str]) -> None:
+        self.world.tick()
+        for name in names:
+            self.world.events.append(f"{self.name}: delete {name}")
+            del self.disk[name]
 
     def prune(self, numbers: Collection[int], _digests: Collection[str]) -> None:
         self.world.tick()
@@ -357,9 +365,13 @@ class MemoryWorld:
             skip=skip,
         )
 
-    def down(self, *names: str) -> list[str]:
-        intent = Intent(dict.fromkeys(names, Release()), entry=Entry(command=Command.DOWN))
-        return self._run(dict.fromkeys(names, ()), {}, lambda _: Target(intent))
+    def down(self, *names: str, volumes: bool = False) -> list[str]:
+        def choose_target(states: Mapping[str, HostState]) -> Target:
+            registry = places.merge([self.registry, *(state.record.registry for state in states.values())])
+            project = Project({"name": "shop"}, dict.fromkeys(names, ()))
+            return choose_down(project, states, places.locate(registry, states), deletes_volumes=volumes)
+
+        return self._run(dict.fromkeys(names, ()), {}, choose_target)
 
     def rollback(self, *names: str, selected: Sequence[str] = (), to: int | None = None, skip: str = "") -> list[str]:
         placement = {name: tuple(self.hosts[name].containers) for name in names}

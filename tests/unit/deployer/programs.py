@@ -261,6 +261,8 @@ def docker(_states, own, *arguments):
         case ("network", "create", *_, name):
             log(" ".join(arguments))
             return update(networks=[*own["networks"], {"Name": name, "Driver": "weave", "Internal": False}])
+        case ("network", "ls", "--format", _):
+            return "\n".join(network["Name"] for network in own["networks"])
         case ("network", "prune", *_):
             return update(networks=[])
         case ("network", "ls", "-q") | ("compose", "version") | ("wait", _):

@@ -250,6 +250,8 @@ def test_ps_and_logs_show_all_hosts_that_are_on(world: World) -> None:
     up(world)
     lines = [(line.split()[0], line[-1]) for line in compose(world, "logs").splitlines()]
     assert lines == [("home:", "1"), ("vps:", "2"), ("home:", "3")]
+    assert compose(world, "logs", "web") == "vps: web-1  | line 2\n"
+    assert compose(world, "logs", "-t", "web") == "vps: web-1  | 2020-01-01T00:00:02Z line 2\n"
     write(world.directory / "home/off", "")
     *_, error, _, row = compose(world, "ps").splitlines()
     assert "home: cannot log in" in error
@@ -480,7 +482,7 @@ def test_other_commands_reach_one_host_with_their_arguments_input_and_status(wor
     output = json.loads(world.weave("compose", "--host", "home", *arguments, stdin=f"{PASSWORD}\ndump", status=7))
     assert (output["arguments"][-len(arguments) :], output["stdin"]) == (arguments, "dump")
     assert json.loads(compose(world, *arguments, status=7))["arguments"][-len(arguments) :] == arguments
-    for refused in (["down", "-v"], ["--host", "vps", "down", "-v"], ["restart"]):
+    for refused in (["down", "-v", "--skip-host", "vps"], ["--host", "vps", "down", "-v"], ["top"]):
         world.weave("compose", *refused, status=2)
 
 

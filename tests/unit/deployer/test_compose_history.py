@@ -119,15 +119,16 @@ def test_a_late_crash_shows_its_log_and_is_restored_on_all_hosts(memory: MemoryW
 
 def test_a_host_keeps_five_good_releases_and_a_failed_one_displaces_none(memory: MemoryWorld) -> None:
     deploy(memory, *"123456")
-    for user in "abcdef":
+    for user in "abcdefgh":
         with pytest.raises(EnvironmentFailure):
             memory.up({"a": {"web": service(image="crash", user=user)}})
+    assert sorted(memory.hosts["a"].releases) == [*range(2, 7), *range(9, 15)]
     with pytest.raises(LocalError, match="no longer have release 1;"):
         memory.rollback("a", to=1)
     for number in (2, 6, 3):
         memory.rollback("a", to=number)
         assert (memory.images_of("web"), memory.rollback("a", to=number)) == ([str(number)], [])
-    assert sorted(memory.hosts["a"].releases) == [2, 3, 4, 5, 6, 15]
+    assert sorted(memory.hosts["a"].releases) == [2, 3, 4, 5, 6, 17]
 
 
 def test_rejected_releases_do_not_displace_the_last_one_that_worked(memory: MemoryWorld) -> None:
@@ -265,15 +266,18 @@ class Project:
         memory.config = self.config
         memory.up(self.layout, *selected, skip=skip)
 
-    def choose_command(self) -> Callable[[MemoryWorld], object]:
+    def choose_command(self, up_share: float = 0.85) -> Callable[[MemoryWorld], object]:
         selected = self.random.choice([(), (), (), ("web",), ("db",), ("app",)])
         skip = self.random.choice(["", "", "", "", "a", "c"])
-        if self.random.random() < 0.7:
+        if self.random.random() < up_share:
             return lambda memory: self.up(memory, *selected, skip=skip)
         return lambda memory: memory.rollback(*"abc", selected=selected, skip=skip)
 
     def interrupt(self, command: Callable[[MemoryWorld], object], memory: MemoryWorld) -> None:
-        memory.fault = (self.random.randrange(40), self.random.choice([Killed(), EnvironmentFailure("lost")]))
+        memory.fault = (
+            self.random.randrange(self.random.choice([20, 60])),
+            self.random.choice([Killed(), EnvironmentFailure("lost")]),
+        )
         with suppress(WeaveError, Killed):
             command(memory)
         memory.fault = None
@@ -332,10 +336,12 @@ def test_repeating_an_interrupted_command_gives_its_uninterrupted_result(seed: i
     while compared < 6:
         project.run_history(memory)
         project.edit()
-        command, uninterrupted = project.choose_command(), deepcopy(memory)
+        command, uninterrupted = project.choose_command(up_share=0.5), deepcopy(memory)
         if succeeds(command, uninterrupted):
             project.interrupt(command, memory)
             command(memory)
             assert describe_containers(memory) == describe_containers(uninterrupted)
             assert describe_rollback(memory) == describe_rollback(uninterrupted)
+            command(memory)  # the interruption may also come after the last step
+            assert describe_containers(memory) == describe_containers(uninterrupted)
             compared += 1

@@ -87,6 +87,30 @@ def test_the_data_moves_after_down(memory: MemoryWorld) -> None:
     assert memory.up({"a": {}, "b": {"db": MIXED}}, moved=["db"]) == ["b: start db"]
 
 
+def test_down_deletes_only_the_valid_volumes_and_names_what_stays(memory: MemoryWorld) -> None:
+    memory.up(layout_with_db("a"))
+    memory.up(layout_with_db("b"), moved=["db"])
+    retired, anonymous = dict(memory.hosts["a"].disk), memory.hosts["b"].containers["db"].data["/data"]
+    memory.down("a", "b", "c")
+    assert {"b: the volume rows stays", "a: the retired copy rows stays"} <= set(memory.output)
+    assert memory.down("a", "b", "c", volumes=True) == [f"b: delete {anonymous}", "b: delete rows"]
+    assert "b: /srv/shop/logs stays" in memory.output
+    assert (memory.hosts["a"].disk, list(memory.hosts["b"].disk)) == (retired, ["/srv/shop/logs"])
+    assert [(place.source, place.was_filled) for place in memory.registry["b"].places] == [("./logs", False)]
+    assert memory.up(layout_with_db("b")) == ["a: start web", "b: start db"]
+
+
+@pytest.mark.parametrize("operations", range(12))
+def test_a_repeated_deletion_of_volumes_leaves_no_place(memory: MemoryWorld, operations: int) -> None:
+    memory.up({"a": {"db": DB}})
+    memory.fault = (operations, Killed())
+    with suppress(Killed):
+        memory.down("a", volumes=True)
+    memory.fault = None
+    memory.down("a", volumes=True)
+    assert (memory.hosts["a"].disk, memory.up({"a": {}, "b": {"db": DB}})) == ({}, ["b: start db"])
+
+
 def test_the_data_follows_a_renamed_service(memory: MemoryWorld) -> None:
     memory.up({"a": {"old": DB}})
     assert memory.up({"a": {}, "b": {"db": DB}}, moved=["db"]) == ["a: stop old", "a: remove old", "b: start db"]

@@ -8,16 +8,14 @@ import click
 
 from weave.api.text.formatting import align_columns
 from weave.cli.common import GroupWithSuggestions
-from weave.deployer.compose import commands, monitor
+from weave.deployer.compose import commands, monitor, passthrough
 from weave.deployer.compose.commands import Options, connect_hosts, require_hosts, require_services
 from weave.deployer.compose.files.source import Source, find_source
-from weave.deployer.compose.project import Project
-from weave.deployer.compose.scripts import load_script
+from weave.deployer.compose.host import ProjectHost
 from weave.deployer.ssh import connect
 from weave.errors import LocalError
 
 _ALL_HOSTS_ONLY = ("up", "down", "rollback")
-_EXEC_OPTIONS_WITH_VALUE = ("-e", "--env", "--index", "-u", "--user", "-w", "--workdir")
 
 
 class _ComposeGroup(GroupWithSuggestions):
@@ -36,7 +34,7 @@ class _ComposeGroup(GroupWithSuggestions):
         return args[0], _pass_to_host, ["--", *args]
 
 
-@click.group(cls=_ComposeGroup, epilog="Example: weave compose --host home1 restart web")
+@click.group(cls=_ComposeGroup, epilog="Example: weave compose --host home1 top web")
 @click.option(
     "-f",
     "--file",
@@ -55,7 +53,7 @@ class _ComposeGroup(GroupWithSuggestions):
     help="The variables for the Compose file (.env). Repeatable.",
 )
 @click.option("-p", "--project-name", metavar="NAME", help="The name of the project, as for Compose.")
-@click.option("--host", metavar="HOST", help="Pass the command, such as `run` or `restart`, to this host's Compose.")
+@click.option("--host", metavar="HOST", help="Pass the command, such as `top` or `pull`, to this host's Compose.")
 def compose(**_options: object) -> None:
     """Run a Compose project on several hosts, through ssh.
 
@@ -92,6 +90,7 @@ _SERVICES = click.argument("services", nargs=-1, metavar="[SERVICE]...")
 )
 @click.option("--pull", is_flag=True, help="Update the images from their registries, in place of the pinned versions.")
 @click.option("--no-build", is_flag=True, help="Deploy the `image` of a service that has `build`.")
+@click.option("-d", "--detach", is_flag=True, expose_value=False, help="As for Compose; `up` always detaches.")
 @_with_host_options
 def up(
     services: Sequence[str],
@@ -116,11 +115,26 @@ def up(
 
 
 @compose.command(epilog="Example: weave compose down")
+@click.option("-v", "--volumes", is_flag=True, help="Also delete the project's volumes, with their data.")
+@click.option("-y", "--yes", is_flag=True, help="Delete the volumes without a confirmation.")
 @_with_host_options
-def down(skipped: Sequence[str], dry_run: bool) -> None:
-    """Remove the project's containers and releases from all hosts, in reverse order. The data is kept."""
+def down(volumes: bool, yes: bool, skipped: Sequence[str], dry_run: bool) -> None:
+    """Remove the project's containers and releases from all hosts, in reverse order, and name the data that stays.
+
+    `--volumes` spares external volumes, bind mounts and retired copies.
+    """
+    if volumes and skipped:
+        raise click.UsageError("--volumes needs all hosts, so omit --skip-host")
+
+    def confirm(listing: str) -> None:
+        click.echo(listing)
+        if not yes and not sys.stdin.isatty():
+            raise LocalError("deleting these volumes needs a confirmation; add --yes. Nothing was changed")
+        if not yes:
+            click.confirm("Delete these volumes, with their data?", abort=True)
+
     source = _find_source()
-    commands.down(source, source.render(), Options(skipped, dry_run))
+    commands.down(source, source.render(), Options(skipped, dry_run), confirm if volumes else None)
 
 
 @compose.command(epilog="Example: weave compose rollback")
@@ -162,39 +176,94 @@ def ps(services: Sequence[str]) -> None:
     click.echo("\n".join(align_columns(rows)))
 
 
+@compose.command("ls", epilog="Example: weave compose ls")
+@click.argument("destinations", nargs=-1, metavar="[HOST]...")
+def list_projects(destinations: Sequence[str]) -> None:
+    """List the Compose projects of all hosts of the network, through these hosts or through those of this project."""
+    names = destinations or list(_find_source().render().placement)
+    with connect(names, optional=names) as hosts:
+        rows = list(monitor.list_projects({host.name: ProjectHost(host, "") for host in hosts}))
+    click.echo("\n".join(align_columns(rows)))
+
+
 @compose.command(epilog="Example: weave compose logs -f web")
 @_SERVICES
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines.")
-@click.option(
-    "-n", "--tail", type=click.IntRange(min=0), metavar="LINES", help="Only the last lines of each container."
-)
-def logs(services: Sequence[str], follow: bool, tail: int | None) -> None:
+@click.option("-n", "--tail", default="all", metavar="LINES", help="Only the last lines of each container.")
+@click.option("--since", metavar="TIME", help="Only the lines since a timestamp, or of a duration such as 42m.")
+@click.option("-t", "--timestamps", is_flag=True, help="Print the time of each line.")
+def logs(services: Sequence[str], follow: bool, tail: str, since: str | None, timestamps: bool) -> None:
     """Print the merged logs of all reachable hosts."""
+    if tail != "all" and not tail.isdecimal():
+        raise click.BadParameter("write a number, or `all`", param_hint="--tail")
     project = _find_source().render()
     require_services(project, services)
-    options = [f"--tail={'all' if tail is None else tail}", *(["--follow"] if follow else [])]
+    options = [f"--tail={tail}", *([f"--since={since}"] if since else []), *(["--follow"] if follow else [])]
     with connect_hosts(project, list(project.placement), optional=project.placement) as hosts:
-        monitor.print_logs(hosts, project.name, monitor.read_containers(hosts, services), options)
+        containers = monitor.read_containers(hosts, services)
+        monitor.print_logs(hosts, project.name, containers, options, shows_times=timestamps)
 
 
-@compose.command(
-    "exec",
-    epilog="Example: weave compose exec db psql",
-    context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
+_COMMAND_LINE = click.argument(
+    "arguments", nargs=-1, required=True, type=click.UNPROCESSED, metavar="SERVICE COMMAND..."
 )
-@click.argument("arguments", nargs=-1, required=True, type=click.UNPROCESSED, metavar="SERVICE COMMAND...")
+_PASSES_OPTIONS = {"ignore_unknown_options": True, "allow_interspersed_args": False}
+_TIMEOUT = click.option("-t", "--timeout", type=int, metavar="SECONDS", help="How long a container may take to stop.")
+
+
+@compose.command("exec", epilog="Example: weave compose exec db psql", context_settings=_PASSES_OPTIONS)
+@_COMMAND_LINE
 def execute(arguments: Sequence[str]) -> None:
     """Run `docker compose exec`, with its options, on the only host of a service."""
+    project, service = _find_source().render(), passthrough.find_service(arguments)
+    names = passthrough.list_hosts(project, service)
+    if len(names) > 1:
+        raise LocalError(f"{service} is listed on {', '.join(names)}; choose one with --host HOST")
+    raise click.exceptions.Exit(passthrough.run_attached(project, names[0], ["exec", *arguments]))
+
+
+@compose.command(epilog="Example: weave compose run --rm web ./manage.py migrate", context_settings=_PASSES_OPTIONS)
+@_COMMAND_LINE
+def run(arguments: Sequence[str]) -> None:
+    """Run `docker compose run`, with its options, on the first host of a service. Only `up` starts dependencies."""
     project = _find_source().render()
-    position = 0
-    while position < len(arguments) - 1 and arguments[position].startswith("-"):
-        position += 2 if arguments[position] in _EXEC_OPTIONS_WITH_VALUE else 1
-    service = arguments[min(position, len(arguments) - 1)]
-    require_services(project, [service])
-    names = project.hosts_of(service)
-    if len(names) != 1:
-        raise LocalError(f"{service} is listed on {', '.join(names) or 'no host'}; choose one with --host HOST")
-    _run_on_host(project, names[0], ["exec", *arguments])
+    name = passthrough.list_hosts(project, passthrough.find_service(arguments))[0]
+    raise click.exceptions.Exit(passthrough.run_attached(project, name, ["run", "--no-deps", *arguments]))
+
+
+@compose.command(epilog="Example: weave compose restart web")
+@_SERVICES
+@_TIMEOUT
+def restart(services: Sequence[str], timeout: int | None) -> None:
+    """Restart the containers of all services, or of some, on one host after another."""
+    passthrough.control(_find_source().render(), "restart", services, [] if timeout is None else [f"-t={timeout}"])
+
+
+@compose.command(epilog="Example: weave compose stop worker")
+@_SERVICES
+@_TIMEOUT
+def stop(services: Sequence[str], timeout: int | None) -> None:
+    """Stop the containers of all services, or of some, and keep them."""
+    passthrough.control(_find_source().render(), "stop", services, [] if timeout is None else [f"-t={timeout}"])
+
+
+@compose.command(epilog="Example: weave compose start worker")
+@_SERVICES
+def start(services: Sequence[str]) -> None:
+    """Start the stopped containers of all services, or of some."""
+    passthrough.control(_find_source().render(), "start", services)
+
+
+@compose.command("cp", epilog="Example: weave compose cp db:/tmp/dump.sql .")
+@click.argument("source")
+@click.argument("destination")
+@click.option("-a", "--archive", is_flag=True, help="Keep the owners of the files that a container gets.")
+@click.option("-L", "--follow-link", is_flag=True, help="Follow a source that is a symbolic link.")
+@click.option("--index", type=int, metavar="NUMBER", help="The replica, on each host.")
+def copy(source: str, destination: str, archive: bool, follow_link: bool, index: int | None) -> None:
+    """Copy files from your machine to SERVICE:PATH on all its hosts, or from SERVICE:PATH on its first host."""
+    options = [*(["--archive"] if archive else []), *([] if index is None else [f"--index={index}"])]
+    passthrough.copy(_find_source().render(), source, destination, options, follows_link=follow_link)
 
 
 @click.command(add_help_option=False)
@@ -205,9 +274,4 @@ def _pass_to_host(ctx: click.Context, arguments: Sequence[str]) -> None:
     project = _find_source().render()
     name = ctx.parent.params["host"]
     require_hosts(project, [name])
-    _run_on_host(project, name, arguments)
-
-
-def _run_on_host(project: Project, name: str, arguments: Sequence[str]) -> None:
-    with connect([name], asks_for_password=not (sys.stdin.isatty() and sys.stdout.isatty())) as (host,):
-        raise click.exceptions.Exit(host.run_attached(load_script("compose"), project.name, *arguments))
+    raise click.exceptions.Exit(passthrough.run_attached(project, name, arguments))

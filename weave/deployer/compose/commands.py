@@ -1,7 +1,7 @@
 """The commands of `weave compose` that change a project: render it, connect to its hosts, and deploy a target."""
 
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 
@@ -9,7 +9,7 @@ import click
 
 from weave.api.text.suggestions import suggest_similar_name
 from weave.api.traffic.sites import ProxyType
-from weave.deployer.compose.data import moves
+from weave.deployer.compose.data import moves, places, volumes
 from weave.deployer.compose.data.local_registry import LocalRegistry
 from weave.deployer.compose.deployment import Deployment, States, Target, describe_operator, explain_unreachable
 from weave.deployer.compose.files.copies import Bundler
@@ -86,12 +86,33 @@ def up(
         _make_deployment(source, project, hosts, options).run(moves.extend_probes(drafts, moved), choose_target)
 
 
-def down(source: Source, project: Project, options: Options) -> None:
-    """Remove the project's containers and releases."""
+def down(source: Source, project: Project, options: Options, confirm: Callable[[str], None] | None = None) -> None:
+    """Remove the project's containers and releases. With `confirm`, which gets a listing, also delete its volumes."""
+
+    def choose_target(states: States) -> Target:
+        registry = places.merge([local.load(), *(state.record.registry for state in states.values())])
+        target = choose_down(project, states, places.locate(registry, states), deletes_volumes=confirm is not None)
+        deleted = (target.intent.deleted_volumes or {}).items()
+        lines = [f"{host}: volume {name}" for host, names in deleted for name in names if name in states[host].volumes]
+        if confirm is not None and lines and not options.dry_run:
+            confirm("\n".join(lines))
+        return target
+
+    local = LocalRegistry(project.name, source.directory)
     with connect_hosts(project, _select_hosts(project, options.skipped)) as hosts:
-        intent = build_intent(project, dict.fromkeys(hosts, Release()), Entry(command=Command.DOWN))
-        intent = replace(intent, ended_project="" if options.skipped else project.name)
-        _make_deployment(source, project, hosts, options).run({}, lambda _: Target(intent))
+        _make_deployment(source, project, hosts, options).run({}, choose_target)
+
+
+def choose_down(project: Project, states: States, located: places.Places, *, deletes_volumes: bool) -> Target:
+    """Return the target of `down`."""
+    intent = build_intent(project, dict.fromkeys(states, Release()), Entry(command=Command.DOWN))
+    intent = replace(intent, ended_project="" if intent.skipped else project.name)
+    deleted = {host: volumes.list_deletable(project, state, located[host]) for host, state in states.items()}
+    notes = {
+        host: volumes.describe_remaining(state, located[host], deleted[host] if deletes_volumes else ())
+        for host, state in states.items()
+    }
+    return Target(replace(intent, deleted_volumes=deleted if deletes_volumes else None), notes=notes)
 
 
 def rollback(source: Source, project: Project, services: Sequence[str], options: Options, number: int | None) -> None:

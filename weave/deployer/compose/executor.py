@@ -28,6 +28,7 @@ from weave.deployer.compose.planning.steps import (
     Await,
     Check,
     CreateNetwork,
+    DeleteVolumes,
     EndServices,
     Protect,
     Prune,
@@ -131,6 +132,9 @@ class Executor:
                 if step.must_continue:
                     _defer_interrupt()
                 self._remove(step.host, step.services, step.drained)
+            case DeleteVolumes():
+                self._hosts[step.host].delete_volumes(step.volumes)
+                self._recorder.record_deletion(self._plan, step.host, [*step.volumes, *step.missing])
             case Handover():
                 self._hand_over(step)
             case Move():

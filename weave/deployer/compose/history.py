@@ -14,6 +14,8 @@ from typing import Any
 
 GOOD_RELEASES = 5
 """How many good releases of `up` a host keeps, with their files and images."""
+FAILED_RELEASES = 5
+"""How many earlier failed releases a host keeps until the next good one. Some of their containers may still run."""
 MAX_ENTRIES = 50
 """How many entries a host keeps beyond those of its stored releases."""
 

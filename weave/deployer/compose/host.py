@@ -172,8 +172,13 @@ class ProjectHost:
         self.run_step("delete old releases", load_script("prune"), *kept)
 
     def create_network(self, arguments: Sequence[str]) -> None:
-        """Run `docker network create`."""
-        self.run_step(f"create the network {arguments[-1]}", 'docker network create "$@"', *arguments)
+        """Run `docker network create`, unless the network exists by now."""
+        self.run_step(f"create the network {arguments[-1]}", load_script("create_network"), arguments[-1], *arguments)
+
+    def delete_volumes(self, names: Sequence[str]) -> None:
+        """Delete some volumes, with their data."""
+        if names:
+            self.run_step(f"delete {', '.join(names)}", 'docker volume rm -- "$@"', *names)
 
     def start(  # the parts of one step, which must not be interrupted
         self,

@@ -1,10 +1,10 @@
 """Write the records of the locked hosts, and the operator's copy of the registry, as a deployment advances."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import assert_never
 
-from weave.deployer.compose.data import moves, places
+from weave.deployer.compose.data import moves, places, volumes
 from weave.deployer.compose.data.local_registry import LocalRegistry
 from weave.deployer.compose.data.moves import Move
 from weave.deployer.compose.history import Command, Outcome, truncate
@@ -48,6 +48,12 @@ class Recorder:
         self._write(plan, [move.origin])
         self._write(plan, [host for host in plan.involved if host != move.origin])
         self._local.save(self.registry)
+
+    def record_deletion(self, plan: Plan, host: str, deleted: Collection[str]) -> None:
+        """Forget the places in some deleted volumes of a host."""
+        located = {name: entry.places for name, entry in self.registry.items()}
+        self.save_registry({**located, host: volumes.forget_deleted(located.get(host, ()), deleted)})
+        self._write(plan, plan.involved)
 
     def record_failure(self, plan: Plan) -> None:
         """Record the failure, and the places of the containers that have started."""

@@ -19,7 +19,7 @@ from weave.deployer.compose.data.data_guard import Guard, Risk
 from weave.deployer.compose.data.moves import Move
 from weave.deployer.compose.data.places import Places
 from weave.deployer.compose.files.host_file import LocalPath
-from weave.deployer.compose.history import Entry, History, Outcome, select_kept
+from weave.deployer.compose.history import FAILED_RELEASES, Entry, History, Outcome, select_kept
 from weave.deployer.compose.images import pruning
 from weave.deployer.compose.images.resolver import Build, ImageStep, Pull
 from weave.deployer.compose.planning import preconditions, revisions
@@ -30,6 +30,7 @@ from weave.deployer.compose.planning.steps import (
     Change,
     Check,
     CreateNetwork,
+    DeleteVolumes,
     EndServices,
     Protect,
     Prune,
@@ -88,6 +89,8 @@ class Intent:
     entry: Entry = field(default_factory=Entry)
     """The command, with its time, author and commit."""
     rejected: Collection[int] = ()
+    deleted_volumes: Mapping[str, Sequence[str]] | None = None
+    """The volumes of each host, for `down --volumes`."""
     image_steps: Sequence[ImageStep] = ()
     """The steps after which the hosts have the pins of the releases."""
     tags: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
@@ -181,7 +184,12 @@ class _Planner:
         self._adopted = {host: revisions.adopt_containers(states[host], self._releases[host]) for host in states}
         self._states = moves.predict_states(self._adopted, self._moves)
         self._involved = [
-            host for host, state in states.items() if releases[host].services or state.containers or state.record.host
+            host
+            for host, state in states.items()
+            if releases[host].services
+            or state.containers
+            or state.record.host
+            or (intent.deleted_volumes or {}).get(host)
         ]
         self._units = [
             (host, name) for host, release in self._releases.items() for name in release.active if self._concerns(name)
@@ -225,18 +233,21 @@ class _Planner:
         uploads = [*self._intent.image_steps, *self._list_uploads(number)]
         watched = self._list_final_waits()
         rollout = [*self._prepare(), *self._roll_out(started, watched), *self._end_services()]
+        deletions = list(self._list_deletions())
         checks = [Check(host, watched) for host, release in self._releases.items() if release.active][:1]
         good = {**history, number: replace(history[number], outcome=Outcome.GOOD)}
-        prunes = [step for host in self._involved if (step := self._plan_prune(host, good))]
-        has_work = uploads or rollout or any(step.dropped for step in prunes)
+        prunes = [step for host in self._involved if (step := self._plan_prune(host, number, select_kept(good, host)))]
+        has_work = uploads or rollout or deletions or any(step.dropped for step in prunes)
         if not has_work and all(self._has_recorded(host, history[number]) for host in self._involved):
             return [*checks]
         return [
             WriteRecords(number, Stage.TARGET),
             *uploads,
             WriteRecords(number, Stage.UPLOADED),
+            *self._prune_failed(number),
             *rollout,
             WriteRecords(number, Stage.CURRENT),
+            *deletions,
             *checks,
             WriteRecords(number, Stage.GOOD),
             *prunes,
@@ -292,10 +303,24 @@ class _Planner:
             if release.services and (number not in state.releases or not release.digests <= state.digests):
                 yield Upload(host, number, new_directory=state.directory if state.record.current is None else "")
 
-    def _plan_prune(self, host: str, history: History) -> Prune | None:
+    def _list_deletions(self) -> Iterator[DeleteVolumes]:
+        for host, names in (self._intent.deleted_volumes or {}).items():
+            present = [name for name in names if name in self._states[host].volumes]
+            if names or any(place.was_filled for place in self._places[host]):
+                yield DeleteVolumes(host, present, missing=[name for name in names if name not in present])
+
+    def _prune_failed(self, number: int) -> Iterator[Prune]:
+        """Bound the releases of a project whose deployments keep failing."""
+        for host, state in self._states.items():
+            failed = sorted(state.releases.keys() - {*state.good_numbers, state.record.current, number})
+            kept = {*state.releases, number} - set(failed[:-FAILED_RELEASES])
+            if len(failed) > FAILED_RELEASES and (step := self._plan_prune(host, number, kept)):
+                yield step
+
+    def _plan_prune(self, host: str, newest: int, numbers: set[int]) -> Prune | None:
         state, release = self._states[host], self._releases[host]
-        stored = {**state.releases, max(history): release}
-        kept = {number: stored[number] for number in sorted(select_kept(history, host) & stored.keys())}
+        stored = {**state.releases, newest: release}
+        kept = {number: stored[number] for number in sorted(numbers & stored.keys())}
         step = Prune(host, sorted(state.releases.keys() - kept), kept, pruning.list_unneeded(state, kept.values()))
         has_unused_copies = state.digests.difference(*(release.digests for release in kept.values()))
         return step if step.dropped or step.images or has_unused_copies else None

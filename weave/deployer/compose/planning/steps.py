@@ -140,6 +140,20 @@ class Remove:
 
 
 @dataclass(frozen=True, slots=True)
+class DeleteVolumes:
+    """Delete some volumes, and forget their places. No other step removes data."""
+
+    host: str
+    volumes: Sequence[str]
+    missing: Sequence[str] = ()
+    """The volumes that are gone already."""
+
+    def describe(self) -> str:
+        """Return the lines of the printed plan."""
+        return "\n".join(f"delete the volume {name}" for name in self.volumes) or "forget the data"
+
+
+@dataclass(frozen=True, slots=True)
 class Await:
     """Wait until the containers of some services have reached their goals."""
 
@@ -224,6 +238,7 @@ type Step = (
     | SetProxy
     | EndServices
     | Remove
+    | DeleteVolumes
     | Move
     | Await
     | Start
