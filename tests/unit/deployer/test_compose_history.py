@@ -192,6 +192,19 @@ def test_a_rollback_names_the_jobs_and_hooks_that_it_skips(memory: MemoryWorld, 
     assert memory.up(layout) == ["b: start migrate", "a: pre_start web", "a: start web"]
 
 
+def test_a_job_that_a_rollback_has_skipped_stays_skipped(memory: MemoryWorld) -> None:
+    def layout(user: str) -> dict:
+        web, job = service(user=user, depends_on=AFTER_JOB), service(image="job", user=user)
+        return {"a": {"web": web, "migrate": job, "other": service(user=user)}}
+
+    memory.up(layout("good"))
+    memory.up(layout("bad"))
+    memory.rollback("a")
+    memory.up(layout("new"), "other")
+    memory.up(layout("new"))
+    assert (memory.rollback("a"), "a: skip the job migrate" in memory.output) == (["a: start web"], True)
+
+
 def test_a_restore_runs_no_old_hook(memory: MemoryWorld) -> None:
     hook = [{"command": ["migrate"]}]
     memory.up({"a": {"web": service(pre_start=hook)}})

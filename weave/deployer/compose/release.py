@@ -20,7 +20,8 @@ from weave.model.containers.deployments import scale_of
 PIN_KEY = "x-weave-pin"
 """The key of a pinned service that says where its image is from."""
 LINK = "link to "
-_SKIPPED_PRE_START = "x-weave-pre-start"
+SKIPPED_PRE_START = "x-weave-pre-start"
+"""The key under which a rollback keeps the hooks that Compose must not run."""
 _IGNORED_KEYS = ("depends_on", "profiles", "pull_policy", "scale")
 _FILE_SECTIONS = ("configs", "secrets")
 _SYSTEM_DIRECTORIES = ("/dev/", "/proc/", "/sys/", "/run/", "/var/run/", "/etc/localtime/", "/etc/timezone/")
@@ -153,8 +154,8 @@ class Release:
     def _describe(self, name: str) -> dict[str, object]:
         """Return all that defines a service's containers, by key of the Compose file, by file and by shared service."""
         service = dict(self.services[name])
-        if _SKIPPED_PRE_START in service:
-            service["pre_start"] = service[_SKIPPED_PRE_START]
+        if SKIPPED_PRE_START in service:
+            service["pre_start"] = service[SKIPPED_PRE_START]
         parts = {key: value for key, value in service.items() if key not in _IGNORED_KEYS and not key.startswith("x-")}
         parts["deploy"] = _omit_empty({**service.get("deploy", {}), "replicas": None})
         if isinstance(labels := service.get("labels", {}), dict):
@@ -177,7 +178,7 @@ class Release:
     def without_pre_start(self) -> Release:
         """Return a release with the same revisions, in which Compose runs no `pre_start`."""
         services = {
-            name: {_SKIPPED_PRE_START if key == "pre_start" else key: value for key, value in service.items()}
+            name: {SKIPPED_PRE_START if key == "pre_start" else key: value for key, value in service.items()}
             for name, service in self.services.items()
         }
         return replace(self, model={**self.model, "services": services})

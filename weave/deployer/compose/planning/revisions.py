@@ -70,7 +70,8 @@ def explain_outdated(state: HostState, container: Container, release: Release) -
 def describe_running(state: HostState) -> Release:
     """Return the release that a host runs in fact. A failed deployment has replaced only some services."""
     names_by_number: defaultdict[int | None, set[str]] = defaultdict(set)
-    for name in {*state.current.services, *(container.service for container in state.containers)}:
+    inactive = state.current.services.keys() - state.current.active  # such as the jobs that a rollback has skipped
+    for name in {*state.current.services, *(container.service for container in state.containers)} - inactive:
         containers = state.containers_of(name)
         numbers = [find_release_of(state, container) for container in containers] if containers else [state.pending]
         names_by_number[max((number for number in numbers if number is not None), default=None)].add(name)

@@ -5,11 +5,13 @@ from dataclasses import dataclass, replace
 
 from weave.deployer.compose.history import Entry, History, find_latest_up, find_number_on, list_rollback_targets
 from weave.deployer.compose.project import Model, add_dependencies
-from weave.deployer.compose.release import Release, list_jobs
+from weave.deployer.compose.release import SKIPPED_PRE_START, Release, list_jobs
 from weave.deployer.compose.state import HostState, merge_histories
 from weave.errors import LocalError
 
 _FIX = "restore your files, and run `weave compose up`"
+_SKIPPED_JOB = "weave-skipped-job"
+"""The profile that keeps a job inactive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,9 @@ def _without_jobs(release: Release, jobs: Collection[str], dependencies: Mapping
 
     services, facts = {}, {}
     for name, service in release.services.items():
-        services[name] = {**service, "profiles": service.get("profiles") or ["job"]} if name in jobs else dict(service)
+        services[name] = (
+            {**service, "profiles": service.get("profiles") or [_SKIPPED_JOB]} if name in jobs else dict(service)
+        )
         if "depends_on" in service:
             services[name]["depends_on"] = {key: edge for key, edge in service["depends_on"].items() if key not in jobs}
         facts[name] = release.facts[name].copy()
@@ -119,6 +123,13 @@ def _without_jobs(release: Release, jobs: Collection[str], dependencies: Mapping
 
 
 def _describe_skipped(release: Release, jobs: Collection[str], scope: Collection[str]) -> list[str]:
-    names = [name for name in release.active if not scope or name in scope]
-    hooks = (f"skip the pre_start of {name}" for name in names if release.services[name].get("pre_start"))
-    return [*(f"skip the job {name}" for name in names if name in jobs), *hooks]
+    """The release may itself be from a rollback."""
+    lines = []
+    for name, service in release.services.items():
+        if scope and name not in scope:
+            continue
+        if name in jobs or service.get("profiles") == [_SKIPPED_JOB]:
+            lines.append(f"skip the job {name}")
+        elif name in release.active and service.keys() & {"pre_start", SKIPPED_PRE_START}:
+            lines.append(f"skip the pre_start of {name}")
+    return lines
