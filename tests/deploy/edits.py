@@ -42,6 +42,7 @@ _START_FIRST = {"update_config": {"order": "start-first"}}
 _CONFLICTS = (
     ({"network_mode"}, {"networks", "ports", "expose", "links", "external_links", "mac_address", "sysctls"}),
     ({"network_mode"}, {"hostname", "domainname", "dns", "dns_opt", "dns_search", "extra_hosts"}),
+    ({"network_mode"}, {"pre_start"}),
     ({"uts"}, {"hostname", "domainname"}),
     ({"scale"}, {"deploy"}),
     ({"scale", "deploy"}, {"container_name", "mac_address", "network_mode"}),
@@ -68,6 +69,9 @@ def list_values(number: int, text: str) -> dict[str, list[Any]]:
     ]
     if number > 0 and number % 2 == 0:  # Docker cannot pass this mount on to a hook, or to another service
         mounts.append({"type": "tmpfs", "target": "/mnt/tmpfs", "tmpfs": {"size": "1m"}})
+    secrets: list[list[object]] = [[f"{name}-secret", SHARED], [SHARED]]
+    if number > 0:  # weave mounts such a secret, so `volumes_from` would pass it on
+        secrets.append([{"source": f"{name}-variable", "uid": "70", "mode": 0o400}])
     return {
         "annotations": [{"note": text}],
         "attach": [False],
@@ -97,7 +101,7 @@ def list_values(number: int, text: str) -> dict[str, list[Any]]:
         "dns_opt": [["ndots:2"]],
         "dns_search": ["example.test"],
         "domainname": ["example.test"],
-        "entrypoint": [[], ["env", f"FIRST={text}"]],
+        "entrypoint": [[], ["busybox", "env", f"FIRST={text}"]],
         "env_file": [f"{name}-env", [{"path": "absent", "required": False}, f"{name}-env"]],
         "environment": [{"TEXT": text, "EMPTY": "", "UNSET": None}, [f"x-text={text}", "NAME$$=${INTERPOLATED}"]],
         "expose": [[8000 + number], ["53/udp"]],
@@ -142,7 +146,7 @@ def list_values(number: int, text: str) -> dict[str, list[Any]]:
         "restart": ["unless-stopped", "on-failure:3"],
         "runtime": ["runc"],
         "scale": [2, 1],
-        "secrets": [[f"{name}-secret", SHARED], [SHARED], [{"source": f"{name}-variable", "uid": "70", "mode": 0o400}]],
+        "secrets": secrets,
         "security_opt": [["no-new-privileges:true"], ["seccomp=./seccomp.json"]],
         "shm_size": ["8m"],
         "stdin_open": [True],
@@ -269,7 +273,8 @@ class EditedProject:
         """Write the project's files.
 
         Compose recreates no container for a changed file, whereas weave does. So the twin has a label with the versions
-        of its files, in its override file.
+        of its files. Unlike weave, Compose recreates a container for `develop`, and for a first `deploy.replicas`. So
+        the twin never has `develop`, and always has `deploy`.
         """
         present = [service for service in self.services if service.is_present]
         names = [service.name for service in self.services]
@@ -297,8 +302,7 @@ class EditedProject:
             path = f"{name}/page" if name.endswith(("-directory", "-owned")) else name
             files[path] = f"FROM_FILE={version}\n" if name.endswith(("-env", "-labels")) else self._text_of(name)
         if is_twin:
-            labels = {row.name: {"labels": {"versions": self._describe_files(row)}} for row in present}
-            files["compose.override.yaml"] = format_model({"services": labels})
+            files["compose.override.yaml"] = "services:\n" + "".join(map(self._format_override, present))
         for name, text in files.items():
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             (directory / name).write_bytes(text.encode())
@@ -307,5 +311,7 @@ class EditedProject:
         version = self._versions[name]
         return f"{name} {version} {TEXTS[version % len(TEXTS)]}"
 
-    def _describe_files(self, service: Service) -> str:
-        return str([(name, self._versions[name]) for name in self._list_files(service)])
+    def _format_override(self, service: Service) -> str:
+        versions = " ".join(f"{name}={self._versions[name]}" for name in self._list_files(service))
+        keys = f"labels: {{versions: '{versions}'}}, deploy: {{labels: [twin]}}, develop: !reset null"
+        return f"  {service.name}: {{{keys}}}\n"
