@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from store import MemoryStore
-from tests.unit.codes.simulated_hosts import Change, h1, iptables, run_evaluation, run_request
+from tests.unit.codes.simulated_hosts import H1, Change, h1, iptables, run_evaluation, run_request
 from tests.unit.codes.test_ingress import NAME, NOT_ARRIVED, NOT_FORWARDED, PAGE, check, firewall, proxy
 from tests.unit.codes.test_sites import site
 from weave.api.diagnosis.check import is_healthy
@@ -41,6 +41,13 @@ def test_a_closed_port_is_an_error_until_it_is_accepted_and_after_it_was_open_ag
     assert is_healthy(check(*SITE, store, *closure))
     assert is_healthy(check(*SITE, store))
     assert not is_healthy(check(*SITE, store, *closure))
+
+
+@CLOSURES
+def test_a_new_proxy_is_no_excuse_for_a_firewall(closure: Sequence[Change]) -> None:
+    changes = *SITE, h1(store=MemoryStore(), attached_at_by_mac={H1.container_mac: 0.0})
+    assert is_healthy(check(*changes))
+    assert not is_healthy(check(*changes, *closure))
 
 
 def visitors(*addresses: str) -> Change:

@@ -161,7 +161,8 @@ class IngressChecker:
                 return probe
             # A check of one target excuses only an application that answers, and may still be initialising.
             may_be_starting = scope == Scope() or probe.fault.has_code(codes.SITE_APPLICATION_ERROR)
-            needed = job.containers[:MAX_STARTUP_QUERIES] if may_be_starting else ()
+            is_before_container = Qualifier.WORKED_BEFORE in probe.fault.qualifiers  # the host itself has connected
+            needed = job.containers[:MAX_STARTUP_QUERIES] if may_be_starting and not is_before_container else ()
             fault = probe.fault.qualified_if(any(await gather(self.startup.is_starting, needed)), Qualifier.STARTING)
             fault = fault.affecting(*_list_affected_ids(status, job, fault))
             return replace(probe, fault=replace(fault, host=fault.host or status.nickname))
