@@ -207,9 +207,12 @@ class Switch:
         try:
             await self._environment.start(self._replacement.new)
         except EnvironmentFailure as exc:
-            if await self._environment.daemon.ping():
-                raise Unready(f"the new container does not start: {exc}") from exc
-            raise
+            failure = exc
+        else:
+            return
+        if await self._environment.daemon.ping():
+            raise Unready(f"the new container does not start: {failure}") from failure
+        raise failure
 
     async def _wait_until_ready(self) -> None:
         begin = trio.current_time()
