@@ -3,8 +3,11 @@
 Each scenario continues from the state that the previous scenario left.
 """
 
+import json
+import os
 import re
 import shutil
+import subprocess
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -15,12 +18,13 @@ from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.flavour import DEPLOY, NFTABLES, PASSWORD, flavoured
 from tests.kubernetes.helm_client import RELEASE, helm
-from tests.kubernetes.test_load_balancers import machine
+from tests.kubernetes.test_admission import ON_MACHINE
+from tests.kubernetes.test_load_balancers import MACHINE, machine
 from tests.kubernetes.test_network import COUNTER, RETURN_S, all_is_as_before, netns_of, router_of, status
-from tests.kubernetes.workload import Workload, is_ready, pod
+from tests.kubernetes.workload import HTTP, Workload, is_ready, pod
 from tests.testbed.kubernetes import components
 from tests.testbed.kubernetes.bare_cluster import KubernetesError, wait_for
-from tests.testbed.kubernetes.config import SUBNET
+from tests.testbed.kubernetes.config import POD_RANGE, SUBNET
 
 __all__ = ["machine"]
 pytestmark = flavoured(NFTABLES)
@@ -131,3 +135,57 @@ def test_4_an_open_connection_resumes_with_its_next_retransmission_after_a_reins
     assert all(map(is_ready, cluster.objects("pods", "-l", "app=stream")))
     cluster.kubectl("delete", "pods", "-l", "app=stream")
     ready(cluster)
+
+
+@pytest.mark.usefixtures("machine")
+def test_5_a_host_with_the_password_joins_and_resolves_a_pod(workload: Workload, tmp_path: Path) -> None:
+    cluster = workload.cluster
+    assert "Admission: hosts with the password" in weave(cluster, "n1", "status")
+    cluster.run(["ip", "-n", MACHINE, "link", "set", "lo", "up"])
+    (tmp_path / "password").write_text(PASSWORD)
+    variables = {"WEAVE_SOCKET": str(tmp_path / "weave.sock"), "WEAVE_STATE_DIR": str(tmp_path)}
+    on_host = ["env", *(f"{name}={value}" for name, value in variables.items()), *ON_MACHINE, "-m", "weave"]
+    options = [f"--password-file={tmp_path}/password", f"--ipalloc-range={POD_RANGE}", "--ipalloc-init=observer"]
+    command = [*ON_MACHINE, "-m", "weave.router", "--docker=off", "--nickname=host", *options, cluster.address("n1")]
+    with subprocess.Popen(command, env=os.environ | variables) as router:
+        try:
+            wait_for(lambda: cluster.run([*on_host, "expose"]), bool, "the host gets no IP", 60)
+            name = f"{workload.names['n2']}.default.weave.local"
+            address = wait_for(lambda: cluster.run([*on_host, "dns", "lookup", name]), bool, "no such name", 30).strip()
+            assert address == workload.addresses["n2"]
+            fetch = [
+                "ip",
+                "netns",
+                "exec",
+                MACHINE,
+                "curl",
+                "-sS",
+                "--noproxy",
+                "*",
+                "-m3",
+                f"{address}:{HTTP}/hostname",
+            ]
+            wait_for(partial(cluster.run, fetch), workload.names["n2"].__eq__, "the host does not reach the pod", 30)
+            cluster.run([*on_host, "reset"])
+        finally:
+            router.terminate()
+
+
+def test_6_a_clone_joins_as_a_new_peer_and_the_original_keeps_its_pod(workload: Workload) -> None:
+    cluster = workload.cluster
+    original, replaced = (peer_of(cluster, node) for node in cluster.nodes)
+    address = workload.addresses["n1"]
+    cluster.crash("n2")
+    shutil.rmtree(cluster.disk("n2") / "weave")
+    cluster.run(["cp", "-a", str(cluster.disk("n1") / "weave"), str(cluster.disk("n2"))])
+    cluster.boot("n2")
+    wait_for(
+        lambda: json.loads(read_record(cluster)).get("removed", ()),
+        lambda removed: replaced in removed,
+        "the former peer of n2 is not reclaimed",
+        RETURN_S,
+    )
+    all_is_as_before(workload)
+    assert (peer_of(cluster, "n1"), workload.addresses["n1"]) == (original, address)
+    members = json.loads(read_record(cluster))["members"]
+    assert {peer: member["node"] for peer, member in members.items()} == {original: "n1", peer_of(cluster, "n2"): "n2"}
