@@ -38,7 +38,8 @@ def test_a_closed_port_is_an_error_until_it_is_accepted_and_after_it_was_open_ag
     assert report["Findings"][0]["Remedy"].endswith("run `weave check --accept h1:80`")
     assert [error.sites for error in run_evaluation(*SITE, store, *closure).errors] == [{NAME}]
     accept("h1:80", store)
-    assert is_healthy(check(*SITE, store, *closure))
+    accepted = [row for row in check(*SITE, store, *closure)["Findings"] if "published port" in row["Cause"]]
+    assert [row["State"] for row in accepted] == ["note"]  # a warning would keep the incident open
     assert is_healthy(check(*SITE, store))
     assert not is_healthy(check(*SITE, store, *closure))
 

@@ -124,6 +124,11 @@ class ContainerRef:
     workload: str = ""
     """PROJECT/SERVICE; empty if Compose did not create the container."""
 
+    @classmethod
+    def of_absent(cls, workload: str) -> ContainerRef:
+        """Return the reference for a workload that lacks a container."""
+        return cls(workload, workload, workload)
+
 
 @dataclass(frozen=True, slots=True)
 class NameLookup:
@@ -172,7 +177,7 @@ class Finding:
     path_hosts: frozenset[str] = frozenset()
     """The hosts that lost probes have passed, or should have passed."""
     sites: frozenset[str] = frozenset()
-    """The host names of the sites that fail for their visitors."""
+    """The host names of the sites that fail for their visitors. A root cause also gets those of its symptoms."""
     fault: int = field(default=0, compare=False)
     """The number that a root cause shares with its symptoms in one result; 0 until the judge has linked them."""
 

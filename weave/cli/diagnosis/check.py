@@ -194,7 +194,7 @@ def check(
         if source is not None or is_watching or is_fixing or as_json or any((wait, archive, bundle)):
             raise click.UsageError("--accept cannot be combined with FROM and TO, or with other options")
         router_client().request_json("POST", "check", "accept", body={"port": closed_port})
-        click.echo(f"accepted: {closed_port} is no error until it has been open again")
+        click.echo(f"accepted: {closed_port} may be closed, until a check finds it open again")
         return
     if is_watching and (as_json or archive is not None):
         raise click.UsageError("--watch cannot be combined with JSON output or --save")

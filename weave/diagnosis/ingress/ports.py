@@ -68,6 +68,7 @@ MAX_VISITORS = 32
 """The number of recorded clients for which the firewall is evaluated."""
 CERTAIN_FAULTS = (codes.PUBLISHED_PORT_DEAD, codes.PUBLISHED_PORT_REDIRECTED)
 """The faults of a port that no allow list explains."""
+ACCEPTED = "the port is closed on purpose (`weave check --accept`)"
 NO_CLIENT = "no other host reaches the port as an external client does"
 DENIED = "a policy denies the probe"
 
@@ -183,7 +184,7 @@ class PortProber:
             await self.history.record_reached(port.port.port, link.peer, is_open=block is None)
         record = await self.history.read(port.port.port)
         if record.is_accepted:
-            return result
+            return result if result.fault is None else self._untested(port, ACCEPTED)
         if link is not None and is_lost and link.peer in record.clients:
             return self._closed(port, await self._explain_closure(port, target, link, result))
         if block is not None and await self._has_lost_all_visitors(port, target):

@@ -88,6 +88,12 @@ def same_container(cause: Node, symptom: Node) -> bool:
     return not ids.isdisjoint(symptom.finding.container_ids) if ids else same_host(cause, symptom)
 
 
+def same_workload(cause: Node, symptom: Node) -> bool:
+    """Return whether two findings are about one workload, on any hosts."""
+    first, second = cause.finding.container, symptom.finding.container
+    return first is not None and second is not None and (first.workload or first.name) == second.workload
+
+
 def same_fault(cause: Node, symptom: Node) -> bool:
     """Return whether two findings have one code and one workload or lost host. The more severe one is the cause."""
     is_repeated = (cause.finding.code, cause.subject) == (symptom.finding.code, symptom.subject)
@@ -213,6 +219,10 @@ def _is_broken_sleeve(finding: Finding) -> bool:
     return finding.category == "sleeve" and is_broken(finding)
 
 
+def _is_forwarding_off(finding: Finding) -> bool:
+    return finding.has_code(codes.FORWARDING_DISABLED) and is_broken(finding)
+
+
 def may_drop_packets(step: Finding) -> bool:
     """Return whether a step names something that drops packets, rather than a limit of the probes."""
     is_about_probes = step.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_MATCHES_CLIENT, codes.FIREWALL_FILTERS_MAC)
@@ -291,6 +301,7 @@ _OUTAGES = (
     codes.SERVICE_DOWN,
 )
 """What clients see of a container that does not run, or that they do not reach."""
+_STOPPED = (codes.CONTAINER_NOT_RUNNING, codes.CONTAINER_START_FAILED)
 _ROUTING_FAULTS = (
     codes.SITE_LABEL_INVALID,
     codes.SITE_NOT_ALLOWED,
@@ -357,6 +368,7 @@ TABLE = (
     Row(_is_any, _is_any, connection_of, Effect.NESTS | Effect.EXCUSES),
     Row(_any_of(*SUSPECTS), _is_any, serves, Effect.EXPLAINS | Effect.EXCUSES),
     Row(_any_of(*FAILURES), _is_any, server_of, Effect.EXPLAINS | Effect.EXCUSES),
+    Row(_any_of(*_STOPPED), _any_of(codes.SITE_PROXY_MISSING), same_workload),
     # Hosts and links.
     Row(_any_of(codes.PEER_DOWN), _any_of(*_WITHOUT_HOST), same_host),
     Row(_any_of(codes.LAN_UNREACHABLE), _any_of(*_WITHOUT_HOST), anywhere),
@@ -388,6 +400,7 @@ TABLE = (
     ),
     Row(_any_of(*_DEAD_LINKS), _is_any, used_link, Effect.EXPLAINS | Effect.EXCUSES),
     # The settings of a host.
+    Row(_is_forwarding_off, _any_of(codes.PUBLISHED_PORT_DEAD), same_host),
     Row(_any_of(codes.CONNTRACK_FULL), _any_of(*_LOST_PROBES), same_host),
     Row(
         _any_of(codes.CONTAINERS_MISROUTED, codes.CONTAINERS_UNROUTABLE),
@@ -401,7 +414,7 @@ TABLE = (
     Row(_any_of(codes.POLICY_SET_UNKNOWN), _any_of(codes.NPC_NOT_ENFORCING), same_host),
     Row(_any_of(codes.UNDERLAY_MTU_TOO_SMALL), _any_of(*_LOST_LARGE_PACKETS), same_host),
     # Containers.
-    Row(_any_of(codes.CONTAINER_NOT_RUNNING, codes.CONTAINER_START_FAILED), _any_of(*_OUTAGES), same_container),
+    Row(_any_of(*_STOPPED), _any_of(*_OUTAGES), same_container),
     Row(_any_of(*_ROUTING_FAULTS), _any_of(codes.SITE_DOWN, codes.SITE_NOT_ROUTED), same_container),
     Row(_any_of(codes.ADDRESS_MISSING), _any_of(codes.ROUTE_REJECTS, codes.DEFAULT_ROUTE_MISSING), same_host),
     Row(_any_of(codes.EPHEMERAL_PORTS_EXHAUSTED), _any_of(codes.DNS_SERVER_DOWN), same_host),

@@ -37,6 +37,10 @@ class FaultGraph:
             self._apply(row)
         for cause, symptom, effect in self._edges:
             self._propagate(cause, symptom, effect)
+        for symptom in self._parents:
+            if symptom.finding.sites and is_broken(symptom.finding):
+                root = self._root_of(symptom)
+                root.finding = replace(root.finding, sites=root.finding.sites | symptom.finding.sites)
 
     def _keep_known_causes(self) -> None:
         """Link the findings that the evaluation of their own path has explained."""
@@ -80,11 +84,9 @@ class FaultGraph:
         if Effect.EXCUSES in effect:
             is_starting = bool(cause.client_id) and Qualifier.STARTING in cause.finding.qualifiers
             symptom.finding = symptom.finding.without_fix().qualified_if(is_starting, Qualifier.STARTING)
-        if Effect.ABSORBS in effect:
+        if Effect.ABSORBS in effect and symptom.client_id:
             heir = next(node for node in self._lineage(cause) if node not in self._absorbed)
-            heir.finding = replace(heir.finding, sites=heir.finding.sites | symptom.finding.sites)
-            if symptom.client_id:
-                heir.finding = heir.finding.affecting(*symptom.finding.affected_ids)
+            heir.finding = heir.finding.affecting(*symptom.finding.affected_ids)
 
     def _lineage(self, node: Node) -> Iterator[Node]:
         """Yield a node, its cause, and so on up to the root."""

@@ -231,15 +231,13 @@ class _SurveyBuilder:
                 return f"the host {host}"
 
     def _sites_of(self, subject: Subject, finding: Finding) -> tuple[str, ...]:
-        """Return the sites of a cause and of its symptoms. The finding about a lost host comes from presence."""
-        errors = self._evaluation.errors
+        """Return the sites that fail for a cause. The finding about a lost host comes from presence, and has none."""
+        roots = [row for row in self._findings if not row.explained_by]
         if subject.scope is Scope.REACHABILITY:
-            faults = {
-                row.fault for row in errors if subject.peer in row.subject.peers or row.has_code(codes.MESH_ISOLATED)
-            }
+            own = [row for row in roots if subject.peer in row.subject.peers or row.has_code(codes.MESH_ISOLATED)]
         else:
-            faults = {row.fault for row in self._findings if (row.subject, row.code) == (subject, finding.code)}
-        return tuple(sorted({site for error in errors if error.fault in faults for site in error.sites}))
+            own = [row for row in roots if (row.subject, row.code) == (subject, finding.code)]
+        return tuple(sorted(finding.sites.union(*(row.sites for row in own))))
 
 
 def _may_still_fail(warning: Finding) -> bool:

@@ -288,7 +288,7 @@ def _ended_server_finding(container: DockerContainer) -> Finding:
 def _removal_finding(workload: str, count: int, scale: int) -> Finding:
     finding = codes.CONTAINER_NOT_RUNNING.finding(THIS_HOST, container=workload, status="removed")
     cause = f"a container of {workload} is missing: the deployed release has {scale}, but Docker has {count}"
-    return replace(finding, cause=cause, container=ContainerRef(workload, workload, workload), remedy=REDEPLOY_REMEDY)
+    return replace(finding, cause=cause, container=ContainerRef.of_absent(workload), remedy=REDEPLOY_REMEDY)
 
 
 def _reference_to(container: DockerContainer) -> ContainerRef:

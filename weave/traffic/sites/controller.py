@@ -17,7 +17,7 @@ from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.diagnosis.absence import assumes_absence, defer_fix
 from weave.api.diagnosis.check import finding_to_json
-from weave.api.diagnosis.findings import THIS_HOST, Finding, Qualifier
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, Qualifier
 from weave.api.diagnosis.site_proxies import LocalProxy
 from weave.api.errors import Conflict, NotFound
 from weave.api.traffic.services import ServiceReport
@@ -483,7 +483,7 @@ class SiteController:
         silent = self._provider.list_silent_proxies(trio.current_time() - FIRST_POLL_S)
         return [
             *(
-                codes.SITE_PROXY_MISSING.finding(workload=workload)
+                replace(codes.SITE_PROXY_MISSING.finding(workload=workload), container=ContainerRef.of_absent(workload))
                 .qualified_if(not view.sites.rows, Qualifier.UNUSED)
                 # A proxy that restarts, or whose host is down, has a finding of its own.
                 .qualified_if(workload in view.table.proxies.values(), Qualifier.UNCONFIRMED)

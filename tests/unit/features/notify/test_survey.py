@@ -9,7 +9,7 @@ from tests.unit.api.fake import SERVICE
 from tests.unit.controllers.presence.snapshots import connected_presence
 from tests.unit.features.notify.observations import container, crash, endpoint, observe
 from weave.api import codes
-from weave.api.diagnosis.findings import NETWORK, Finding, Qualifier, Scope, Subject
+from weave.api.diagnosis.findings import NETWORK, ContainerRef, Finding, Qualifier, Scope, Subject
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations, IngressProbe
 from weave.features.notify.gossip import Absence, Incident
 from weave.features.notify.messages import describe_fault
@@ -30,6 +30,7 @@ START_FAILED = replace(
     codes.CONTAINER_START_FAILED.finding("home2", container="shop-db-1", networks="shop", error="no address"),
     container=container("home2"),
 )
+UNREACHABLE = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
 DATABASE_DOWN = replace(crash("home2"), qualifiers=frozenset())
 DATABASE_GONE = codes.SERVER_GONE.finding("home2", address="10.32.0.5")
 SITE_DOWN = codes.SITE_DOWN.finding(name="shop.example.com", states="shop-db-1 on home2 is unreachable").affecting(
@@ -193,6 +194,22 @@ def test_a_warning_and_a_drained_host_are_no_faults() -> None:
     assert not survey(FULL_DISK.qualified(Qualifier.DEGRADED), lost=P3, absences={P3: Absence(is_removed=False)}).faults
 
 
+@pytest.mark.parametrize(
+    ("cause", "lost"), [(crash("home2", "proxy"), None), (UNREACHABLE, P2)], ids=["crash", "dead host"]
+)
+def test_the_loss_of_the_proxy_affects_all_sites(cause: Finding, lost: PeerName | None) -> None:
+    missing = codes.SITE_PROXY_MISSING.finding(workload="shop/proxy").qualified(Qualifier.UNCONFIRMED)
+    unserved = replace(codes.SITE_WITHOUT_PROXY.finding(name=SHOP.name), sites=frozenset({SHOP.name}))
+    result = survey(cause, replace(missing, container=ContainerRef.of_absent("shop/proxy")), unserved, lost=lost)
+    assert [fault.sites for fault in result.faults.values()] == [(SHOP.name,)]
+
+
+def test_disabled_forwarding_is_one_fault_for_all_published_ports() -> None:
+    ports = [codes.PUBLISHED_PORT_DEAD.finding("vps", target=port, client="home2") for port in (80, 443)]
+    disabled = codes.FORWARDING_DISABLED.finding("vps", name="net.ipv4.ip_forward")
+    assert [key.code for key in survey(*ports, disabled).faults] == [disabled.code]
+
+
 def test_a_drained_host_hides_no_missing_proxy() -> None:
     findings = UNREACHABLE.qualified(Qualifier.UNUSED), codes.SITE_PROXY_MISSING.finding(workload="edge/traefik")
     assert subjects(survey(*findings, lost=P2, absences={P2: Absence(is_removed=False)})) == [NETWORK]
@@ -214,7 +231,6 @@ def test_a_stopped_docker_is_a_fault_unless_its_host_is_drained() -> None:
     assert not survey(outage, absences={P2: Absence(is_removed=False)}).faults
 
 
-UNREACHABLE = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
 DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("home2")
 
 
