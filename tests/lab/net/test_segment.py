@@ -10,7 +10,7 @@ from ipaddress import ip_interface
 import pytest
 import trio
 
-from weave.lab.probes import CAPTURE_READS_S
+from tests.lab.captures import CAPTURE_READS_S
 from weave.net.datapath import Datapath
 
 from .hosts import LAB, Host, Place, Underlay, eventually, output_with, request, underlay
