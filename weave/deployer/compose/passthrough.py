@@ -3,8 +3,7 @@
 import os
 import sys
 import tarfile
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
@@ -106,23 +105,14 @@ def _download(host: Host, project_name: str, source: str, destination: str, opti
     path, remote = Path(destination), source.partition(":")[2].rstrip("/")
     if path.is_dir() and os.path.basename(remote) not in ("", "."):
         path /= os.path.basename(remote)
-    with _fetch(host, project_name, source, options) as archive, TemporaryDirectory(dir=path.parent) as directory:
-        archive.extractall(directory, filter="data")
-        _merge(Path(directory, "copy"), path)
-
-
-@contextmanager
-def _fetch(host: Host, project_name: str, source: str, options: Sequence[str]) -> Iterator[tarfile.TarFile]:
-    with TemporaryFile() as file:
+    with TemporaryFile() as file, TemporaryDirectory(dir=path.parent) as directory:
         with host.show_progress(f"copy {source}") as activity:
-            file.writelines(
-                activity.count(
-                    host.pipe(f"copy {source}", load_script("commands/copy_out"), project_name, source, *options)
-                )
-            )
+            chunks = host.pipe(f"copy {source}", load_script("commands/copy_out"), project_name, source, *options)
+            file.writelines(activity.count(chunks))
         file.seek(0)
         with tarfile.open(fileobj=file) as archive:
-            yield archive
+            archive.extractall(directory, filter="data")
+        _merge(Path(directory, "copy"), path)
 
 
 def _merge(staged: Path, path: Path) -> None:
