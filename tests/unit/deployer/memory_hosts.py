@@ -293,6 +293,7 @@ class MemoryHost:
             image_id=image,
             config_hash=config_hash,
             release=number,
+            created_at=next(self.world.serials),
         )
         self._run_container(name, created)
 

@@ -145,6 +145,7 @@ def inspect_container(model, name, directory, file):
         "HostConfig": {},
         "Mounts": mounts,
         "RestartCount": 0,
+        "Created": "2020-01-01T00:00:00Z",
         "State": state | json.loads(service.get("labels", {}).get("state", "{}")),
     }
 

@@ -86,6 +86,7 @@ def start_by_hand(world: World, host: str, *services: str, data: str = f"{ADOPTE
             "Config": {"Labels": {**labels, "com.docker.compose.service": service}, "Image": service},
             "HostConfig": {},
             "RestartCount": 0,
+            "Created": "2020-01-01T00:00:00Z",
             "Mounts": [mount],
             "State": {"Status": "running", "ExitCode": 0, "StartedAt": "2020-01-01T00:00:00Z"},
         }

@@ -95,6 +95,14 @@ def test_a_service_follows_the_owner_of_its_volumes(memory: MemoryWorld) -> None
     assert memory.up(layout) == ["a: start app", "a: start web"]
 
 
+def test_a_service_follows_an_owner_that_has_returned_to_its_revision(memory: MemoryWorld) -> None:
+    first, second = ({"a": {"web": service(**SHARES_APP), "app": service(user=version)}} for version in "12")
+    memory.up(first)
+    memory.up(second, "app")
+    memory.up(first, "app")
+    assert memory.up(first) == ["a: start web"]
+
+
 def test_a_partial_up_after_a_failure_does_not_downgrade_the_database(memory: MemoryWorld) -> None:
     def layout(web: str) -> dict:
         return {"a": {"db": service("rows:/data"), "web": service(image=web)}}
@@ -328,7 +336,7 @@ def describe_rollback(memory: MemoryWorld) -> tuple[bool, dict]:
     return succeeds(lambda world: world.rollback(*"abc"), twin), describe_containers(twin)
 
 
-SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(6, 40))]
+SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(6, 22))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -124,6 +124,7 @@ class Container:
     restarts: int = 0
     uptime_s: float | None = None
     """The time since the last start; None if the container has never started."""
+    created_at: float = 0
     name: str = ""
     image: str = ""
     image_id: str = ""
@@ -349,6 +350,7 @@ def parse_container(row: Model, now: float) -> Container:
         health=(state.get("Health") or {}).get("Status", ""),
         restarts=row["RestartCount"],
         uptime_s=now - started.timestamp() if started.year > 1 else None,
+        created_at=datetime.fromisoformat(row["Created"]).timestamp(),
         name=row["Name"].removeprefix("/"),
         image=row["Config"]["Image"],
         image_id=row["Image"],

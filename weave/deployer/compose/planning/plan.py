@@ -374,7 +374,9 @@ class _Planner:
             ]:
                 change, own = changes.get((host, dependency), _KEEP), changes.get((host, name), _KEEP)
                 is_replaced = change.replaces or self._was_replaced_later(host, dependency, name)
-                is_replaced |= dependency in owners and change.action == "create"
+                is_replaced |= dependency in owners and (
+                    change.action == "create" or self._has_outlived(host, name, dependency)
+                )
                 if is_replaced and not own.replaces and self._states[host].containers_of(name):
                     changes[host, name] = Change("recreate", f"{dependency} is recreated", is_forced=True)
         is_unfinished = any(
@@ -421,6 +423,12 @@ class _Planner:
             for new in state.containers_of(dependency)
             for old in state.containers_of(name)
         )
+
+    def _has_outlived(self, host: str, name: str, owner: str) -> bool:
+        """Return whether a container shares the namespaces or the volumes of a removed container of another service."""
+        state = self._states[host]
+        oldest = min((container.created_at for container in state.containers_of(owner)), default=0)
+        return any(container.created_at < oldest for container in state.containers_of(name))
 
     def _compare(self, host: str, name: str) -> Change | None:
         """Return what a service needs; None if its containers are up to date, and were seen to work."""
