@@ -44,6 +44,8 @@ VARYING = re.compile(
       | (?<=Exited\ \(0\)\ ).*\ ago""",
     re.VERBOSE,
 )
+CONTROL_SEQUENCE = re.compile(r"\x1b\[[?\d;]*[A-Za-z]")
+"""A command erases its progress line before it prints a result."""
 OPERATOR, CHECKOUT = "your machine", "the checkout"
 PURGE = " && apt-get purge weave"
 SSH = 'until [ "$1" = -- ]; do shift; done; exec "$HOME/../$2/login" "$3"'
@@ -182,8 +184,9 @@ def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, st
             while data := os.read(reader, 4096):
                 output += data
     os.close(reader)
-    print(f"{host}# {script}{output.decode()}")
-    return shell.returncode, output.decode()
+    text = CONTROL_SEQUENCE.sub("", output.decode())
+    print(f"{host}# {script}{text}")
+    return shell.returncode, text
 
 
 def succeed(hosts: DockerHosts, host: str, script: str) -> None:
