@@ -1,9 +1,12 @@
 """Other releases: of weave, from git, and of Debian, whose programs scripts/programs.sh unpacks."""
 
+import os
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import chdir, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -59,3 +62,10 @@ def weave_release(commit: str, folder: Path) -> Path:
         pytest.skip(f"this checkout lacks the commit {commit}")
     subprocess.run(["tar", "-x", "-C", folder], input=done.stdout, check=True)
     return folder
+
+
+@contextmanager
+def run_from(source: Path) -> Iterator[None]:
+    """Start weave's programs from this source, also a router's DNS process, which ignores the working directory."""
+    with chdir(source), patch.dict(os.environ, PYTHONPATH=str(source)):
+        yield

@@ -1,12 +1,11 @@
 """Podman stores its networks. Those that a preview has created keep their addresses, names and reachability."""
 
 import signal
-from contextlib import chdir
 from pathlib import Path
 
 import pytest
 
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import LAST_RELEASE, run_from, weave_release
 from tests.lab.world import LAB
 from tests.runtimes.hosts import BLOG_LABELS, empty_site, start_server
 from weave.lab.names import SWITCH
@@ -45,7 +44,7 @@ def test_networks_without_a_version_option_keep_working(tmp_path: Path, monkeypa
         for source in (*releases, Path.cwd()):
             for host in site.runtimes:
                 site.net.lab.kill(host, signal.SIGTERM)
-                with chdir(source):
+                with run_from(source):
                     site.net.lab.start(host)
                 site.net.connected(*site.runtimes)
             assert_reachability()

@@ -52,8 +52,6 @@ SSH = 'until [ "$1" = -- ]; do shift; done; exec "$HOME/../$2/login" "$3"'
 DOCKER = 'if [ "$1" = compose ]; then shift; exec "$COMPOSE" "$@"; fi; exec "$DOCKER" "$@"'
 WITHOUT_NETWORK = ("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
 NGINX = '"httpd", "-f", "-h", "/usr/share/nginx/html"'
-CONTROL_SEQUENCE = re.compile(r"\x1b\[[?\d;]*[A-Za-z]")
-"""A terminal does not show these. They draw and erase the progress lines."""
 
 
 class Step(NamedTuple):

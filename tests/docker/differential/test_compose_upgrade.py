@@ -2,7 +2,7 @@
 
 import signal
 from collections.abc import Mapping
-from contextlib import ExitStack, chdir
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,7 +11,7 @@ import pytest
 from tests.docker.differential.deployment import DOCKER_VERSIONS, Deployment, deployment
 from tests.docker.differential.survey import FAILS, SETTLE_S, Survey
 from tests.lab.dockerd import HOSTS
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import LAST_RELEASE, run_from, weave_release
 from tests.lab.world import LAB
 
 pytestmark = [
@@ -56,7 +56,7 @@ def replace_routers(weave: Deployment, source: Path, keys: set[str], step: str) 
     assert connections
     for host in HOSTS:
         net.lab.kill(host, signal.SIGTERM)
-        with chdir(source):  # `python -m` imports from the working directory first
+        with run_from(source):
             net.lab.start(host)
         net.connected(*HOSTS)
         wait_until_working(weave, keys, f"{step} of {host}")
@@ -66,7 +66,7 @@ def replace_routers(weave: Deployment, source: Path, keys: set[str], step: str) 
 @pytest.mark.parametrize("version", DOCKER_VERSIONS)
 def test_containers_keep_their_traffic_across_an_upgrade_and_the_rollback(version: str, tmp_path: Path) -> None:
     with ExitStack() as stack:
-        with chdir(weave_release(LAST_RELEASE, tmp_path)):
+        with run_from(weave_release(LAST_RELEASE, tmp_path)):
             weave = stack.enter_context(deployment("composeupgrade", "weave", version))
         weave.start(is_split=True)
         weave.restart("blog")  # its containers may now have their previous IPs too

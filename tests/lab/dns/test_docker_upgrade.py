@@ -3,14 +3,13 @@
 import json
 import signal
 import sys
-from contextlib import chdir
 from pathlib import Path
 
 import pytest
 
 from tests.lab.datapath.sleeves import command_of
 from tests.lab.dockerd import HOSTS, IMAGE, docker_hosts
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import LAST_RELEASE, run_from, weave_release
 from tests.lab.world import LAB, World
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -26,7 +25,7 @@ def count_dns_processes(net: World) -> int:
 def replace_router(net: World, signal_number: int, source: Path) -> None:
     net.lab.kill("h1", signal_number)
     assert count_dns_processes(net)
-    with chdir(source):  # `python -m` imports from the working directory first
+    with run_from(source):
         net.lab.start("h1")
     net.connected(*HOSTS)
     markers = net.lab.socket("h1").parent
@@ -37,7 +36,7 @@ def replace_router(net: World, signal_number: int, source: Path) -> None:
     )
 
 
-def test_no_lookup_is_lost_and_no_process_is_left(tmp_path: Path, monkeypatch) -> None:
+def test_no_lookup_is_lost_and_no_process_is_left(tmp_path: Path) -> None:
     release, checkout, end = weave_release(LAST_RELEASE, tmp_path), Path.cwd(), tmp_path / "end"
     with docker_hosts("dnsupgrade") as hosts:
         net = hosts.net
@@ -50,9 +49,7 @@ def test_no_lookup_is_lost_and_no_process_is_left(tmp_path: Path, monkeypatch) -
         with probes.run_in_background(net.lab, "h1", *client) as lookups:
             assert lookups.stdout.readline() == "ready\n"
             replace_router(net, signal.SIGKILL, checkout)
-            with monkeypatch.context() as patched:
-                patched.setenv("PYTHONPATH", str(release))  # the DNS process ignores the working directory
-                replace_router(net, signal.SIGTERM, release)
+            replace_router(net, signal.SIGTERM, release)
             replace_router(net, signal.SIGTERM, checkout)
             end.touch()
             outcomes = json.loads(lookups.communicate(timeout=60)[0])

@@ -7,7 +7,7 @@ import json
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, chdir
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ import yaml
 
 from tests.lab.dockerd import IMAGE, VERSIONS, Dockerd, docker_hosts
 from tests.lab.npc.docker_site import LAN, add_lan, serving
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import LAST_RELEASE, run_from, weave_release
 from tests.lab.web import SERVE
 from tests.lab.world import LAB, TRUSTED, World
 from tests.programs import program
@@ -174,7 +174,7 @@ def test_the_last_release_reads_the_flows_and_the_history(site: Site, tmp_path: 
     net, release = site.net, weave_release(LAST_RELEASE, tmp_path)
     history = history_path(net.state("h1") / "weave.db")
     net.until(lambda: history.exists() and "www.example" in history.read_text(), bool, "no history is saved", 150)
-    with chdir(release):  # `python -m` imports from the working directory first
+    with run_from(release):
         net.lab.up(2, options=[*TRUSTED, RANGES])
         net.connected("h1", "h2")
         for host in ("h1", "h2"):
@@ -183,7 +183,7 @@ def test_the_last_release_reads_the_flows_and_the_history(site: Site, tmp_path: 
             net.until(old_cli, lambda text: "www.example" in text, "the flows of h1 are missing")
     net.lab.kill("h1", signal.SIGTERM)
     net.lab.socket("h1").with_name("flows.json").unlink()
-    with chdir(release):
+    with run_from(release):
         net.lab.start("h1")
     net.until(lambda: net.weave("h1", "flows", "--since=8d"), lambda text: "www.example" in text, "no history")
     assert "cannot read the flow history" not in net.log("h1")

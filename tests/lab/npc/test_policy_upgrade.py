@@ -4,7 +4,7 @@ import json
 import signal
 import sys
 from collections import Counter
-from contextlib import AbstractContextManager, ExitStack, chdir
+from contextlib import AbstractContextManager, ExitStack
 from itertools import product
 from pathlib import Path
 from subprocess import Popen
@@ -13,7 +13,7 @@ import pytest
 
 from tests.lab.dockerd import DockerHosts, docker_hosts
 from tests.lab.policy import Controllers, from_app, policy
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import LAST_RELEASE, run_from, weave_release
 from tests.lab.runtimes.shop import PROJECT, probe_results
 from tests.lab.traffic import TALK, talking
 from tests.lab.world import LAB, TRUSTED, fresh
@@ -36,7 +36,7 @@ def switch(running: Controllers, host: str, source: Path) -> None:
     """Restart the router and `weave-npc` of a host from another source, as an installation does."""
     running.world.lab.kill(host, signal.SIGTERM)
     running.kill(host)
-    with chdir(source):  # `python -m` imports from the working directory first
+    with run_from(source):
         running.world.lab.start(host)
         running.start(host)
     running.world.connected(*HOSTS)
@@ -49,7 +49,7 @@ def test_policies_stay_in_force_during_an_upgrade_and_a_rollback(tmp_path: Path)
     with fresh("setup") as net, ExitStack() as stack:
         running = Controllers(net, tmp_path / "policies")
         stack.callback(running.stop)
-        with chdir(release):
+        with run_from(release):
             net.lab.up(len(HOSTS), options=TRUSTED)
             for host, name in (("h1", "a"), ("h1", "job"), ("h2", "b")):
                 server = net.container(host, name, "--label", f"app={name}")
@@ -61,7 +61,7 @@ def test_policies_stay_in_force_during_an_upgrade_and_a_rollback(tmp_path: Path)
             for step, (source, host) in enumerate(product((checkout, release), HOSTS)):
                 switch(running, host, source)
                 manifest.write_text(json.dumps(policy("b", "b", ingress=[from_app("a"), from_app(f"step{step}")])))
-                with chdir(source):
+                with run_from(source):
                     assert "is enforced on h1, h2" in net.weave(host, "policy", "apply", str(manifest), "--watch=1")
             denied.send_signal(signal.SIGINT)
             assert ", 0 received" in denied.communicate()[0]
@@ -99,7 +99,7 @@ def test_a_compose_project_keeps_its_policy_and_its_service(tmp_path: Path) -> N
     (project := tmp_path / "compose.json").write_text(json.dumps({**PROJECT, "services": services}))
     (manifest := tmp_path / "db.json").write_text(json.dumps(policy("db", "db", ingress=[from_app("web")])))
     with ExitStack() as stack:
-        with chdir(release):
+        with run_from(release):
             hosts = stack.enter_context(docker_hosts("composeup"))
             net, running = hosts.net, Controllers(hosts.net, tmp_path / "policies")
             stack.callback(running.stop)

@@ -9,14 +9,14 @@ import signal
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, chdir, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from tests.lab.dockerd import HOSTS, IMAGE, VERSIONS, Dockerd, DockerHosts, docker_hosts
-from tests.lab.releases import LAST_RELEASE, weave_release
+from tests.lab.releases import LAST_RELEASE, run_from, weave_release
 from tests.lab.world import LAB
 from weave.lab import kernel, names
 from weave.lab.names import SWITCH, underlay_address
@@ -223,7 +223,7 @@ def test_connections_survive_a_rollback_and_an_upgrade(site: Site, tmp_path: Pat
     for source in (release, Path.cwd()):
         for host in HOSTS:
             net.lab.kill(host, signal.SIGTERM)
-            with chdir(source):  # `python -m` imports from the working directory first
+            with run_from(source):
                 net.lab.start(host)
             net.connected(*HOSTS)
         net.until(
