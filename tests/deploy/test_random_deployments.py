@@ -72,7 +72,11 @@ class Storm:
         self.previous: Wanted | None = None
 
     def write_project(self, wanted: Wanted) -> None:
-        labels = {"weave.service": f"{SERVICE_NAME} 80", "weave.site": f"{SITE} 80", "weave.allow": "client, traefik"}
+        labels = {
+            "weave.service": f"{SERVICE_NAME} 80",
+            "weave.site": f"{SITE} 80",
+            "weave.allow": "client:80, traefik:80",
+        }
         web = server(wanted.version, labels=labels, scale=wanted.scale, restart="unless-stopped")
         services = {
             "web": web | {"command": [PYTHON[0], "-c", "raise SystemExit(1)"]} if wanted.is_broken else web,
@@ -90,8 +94,9 @@ class Storm:
             "writer": CLIENT | {"volumes": SYSTEM},
             "outsider": CLIENT,
             "traefik": traefik(),
+            "idle": CLIENT | {"restart": "always", "stop_signal": "SIGKILL"},  # a vacated host keeps no release
         }
-        placement = {"h2": [], "h1": ["client", "writer", "outsider", "traefik"]}
+        placement = {"h2": ["idle"], "h1": ["client", "writer", "outsider", "traefik"]}
         for host, name in (*((host, "web") for host in wanted.web_hosts), (wanted.db_host, "db")):
             placement[host].append(name)
         self.operator.write_project(placement, services, ["rows"])
@@ -134,7 +139,6 @@ class Storm:
             docker.stop()
             docker.start()
         elif fault == "crash":
-            docker.run("run", "--detach", "--rm", "--network=none", IMAGE, "sleep", "1d")  # `cut_power` needs one
             lab.kill("h2")
             docker.cut_power()
             lab.start("h2")
