@@ -175,14 +175,11 @@ class Executor:
         host = self._hosts[step.host]
         ips = step.assign_ips(host.list_containers())
         _defer_interrupt()
-        if step.predecessors:
-            host.inherit_ips(step.service, ips, waits=False)
-            if step.removes:
-                self._remove(step.origin, [step.service], step.predecessors)
-            else:
-                self._hosts[step.origin].release_holds(step.predecessors)
-        elif step.removes:
-            self._remove(step.origin, [step.service])
+        host.inherit_ips(step.service, ips, waits=False)
+        if step.removes:
+            self._remove(step.origin, [step.service], step.predecessors)
+        else:
+            self._hosts[step.origin].release_holds(step.predecessors)
         _allow_interrupt()
         host.inherit_ips(step.service, ips, waits=True)
 
