@@ -198,7 +198,8 @@ def test_the_members_of_etcd_update_although_they_need_each_other(operator: Oper
     def deploy_cluster(version: int) -> str:
         services = {name: member(name, version) for name in members}
         operator.write_project({"h1": ["etcd1"], "h2": ["etcd2", "etcd3"]}, services, members)
-        return operator.run("up")
+        print(output := operator.run("up"))
+        return output
 
     def call(name: str, path: str, body: object) -> str:
         wget = ("wget", "-qO-", f"--post-data={json.dumps(body)}", f"http://{name}:2379/v3/kv/{path}")
