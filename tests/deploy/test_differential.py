@@ -152,4 +152,4 @@ def test_a_project_with_all_keys_and_a_few_edits_runs_as_with_compose() -> None:
 
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_long_sequences_of_edits_run_as_with_compose(seed: int) -> None:
-    compare(seed, services=12, deployments=8, edits_per_deployment=10)
+    compare(seed, services=18, deployments=5, edits_per_deployment=15)
