@@ -67,10 +67,10 @@ def test_cp_copies_between_the_operator_and_the_containers(operator: Operator) -
 
 
 def test_down_deletes_volumes_only_after_a_confirmation(operator: Operator) -> None:
-    operator.run("exec", "db", "touch", "/rows/a", "/logs/a")
+    operator.run("exec", "db", "sh", "-c", ": > /rows/a; : > /logs/a")
     assert "h2: volume shop_rows\n" in operator.run("down", "--volumes", status=1)
     assert list_running(operator) != [[], []]
     assert "h2: the volume archive stays" in operator.run("down", "--volumes", "--yes")
     assert operator.hosts.docker["h2"].run("volume", "ls", "-q") == "archive"
     operator.run("up")
-    assert operator.run("exec", "db", "find", "/rows", "/logs", "-type", "f") == "/logs/a\n"
+    assert operator.run("exec", "db", "sh", "-c", "echo /rows/* /logs/*") == "/rows/* /logs/a\n"
