@@ -82,6 +82,8 @@ class ServiceExportController:
             host.container_addresses,
         )
         self._imports: dict[str, ImportedService] = {}
+        # Reports show only the IPs that DNS and the load balancer have, so a ready ServiceImport accepts connections.
+        self._applied_ips: dict[str, list[IPAddress]] = {}
         self._cluster_set = ClusterSet({}, UsableBackendHosts(host.local_peer, frozenset()))
         self._changed_services: set[str] = set()
         self._services_over_limit: set[str] = set()
@@ -140,7 +142,7 @@ class ServiceExportController:
     def import_reports(self) -> list[ServiceImportReport]:
         """Return the imported services, sorted by name."""
         return [
-            state.build_import_report(key, service, self._clusterset_ips_of(key, service), self._cluster_set)
+            state.build_import_report(key, service, self._applied_ips[key], self._cluster_set)
             for key, service in sorted(self._imports.items())
         ]
 
@@ -187,9 +189,12 @@ class ServiceExportController:
             if len(self._imports) >= MAX_SERVICES:
                 self._services_over_limit.add(key)
                 return
-        if service is not None:
+        if service is None:
+            del self._applied_ips[key]
+        else:
             self._imports[key] = service
-        addresses = [] if service is None else self._clusterset_ips_of(key, service)
+            self._applied_ips[key] = self._clusterset_ips_of(key, service)
+        addresses = self._applied_ips.get(key, [])
         self._dependencies.set_imported_backend_pools(
             key, {} if service is None else state.build_import_pools(service, addresses, self._cluster_set)
         )
@@ -238,7 +243,7 @@ class ServiceExportController:
 
     def _virtual_servers(self) -> Iterator[VirtualServer]:
         for key, service in sorted(self._imports.items()):
-            for address in self._clusterset_ips_of(key, service):
+            for address in self._applied_ips[key]:
                 yield findings.build_virtual_server(
                     key, address, state.build_import_pools(service, [address], self._cluster_set)
                 )
@@ -247,7 +252,7 @@ class ServiceExportController:
         self, _client: EndpointReport | None, destination: IPAddress, _service: str
     ) -> Iterator[Finding]:
         for key, service in self._imports.items():
-            if destination in self._clusterset_ips_of(key, service):
+            if destination in self._applied_ips[key]:
                 yield from findings.explain_missing_backends(
                     key, service.exporting_clusters, state.build_import_pools(service, [destination], self._cluster_set)
                 )

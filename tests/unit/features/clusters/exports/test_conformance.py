@@ -47,7 +47,6 @@ async def test_an_export_is_imported_in_every_cluster_with_the_settings_of_the_s
         west.serve(W2, name="private")
         west.export()
         await until(lambda: west.imported() and east.imported() and west.conditions() == EXPORTED)
-        await until(lambda: west.resolve() and east.resolve())  # the report lists a new IP before DNS has it
         for site, range_ in ((west, "10.32.0.0/13"), (east, "10.40.0.0/13")):
             [ip] = site.imported()["ips"]
             assert ip_address(ip) in ip_network(range_)
