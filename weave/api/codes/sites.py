@@ -128,7 +128,7 @@ SITE_NO_SHARED_NETWORK = Risk(
     "site-no-shared-network",
     "sites",
     "container {container} shares no weave network with a proxy",
-    remedy="add the container to the proxy's network",
+    remedy="add the container to the proxy's network, or give `weave service add` that network as --site-network",
 )
 SITE_PROXY_RESTARTING = Failure("site-proxy-restarting", "sites", "the proxy {container} has exited, and is restarting")
 SITE_PROXY_MISSING = Failure(

@@ -76,7 +76,7 @@ def _list_servers(table: SiteTable, service: Definition, memberships: Membership
         assert server is not None
         if not server.port:
             servers[member] = dict(server.options)
-        elif (address := member.address_for(memberships, table.networks)) is not None:
+        elif (address := table.find_backend_ip(member, memberships)) is not None:
             endpoint = join_host_port(str(address), server.port)
             target = {"url": f"{server.scheme}://{endpoint}"} if is_http else {"address": endpoint}
             servers[member] = {**server.options, **target}

@@ -96,4 +96,4 @@ class ProxyScope:
         return all(self.table.proxies.get(member, self.workload) != self.workload for member in definition.servers)
 
     def _can_reach(self, member: Member) -> bool:
-        return member.address_for(self.memberships, self.table.networks) is not None
+        return self.table.find_backend_ip(member, self.memberships) is not None

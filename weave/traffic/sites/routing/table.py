@@ -21,6 +21,7 @@ from weave.api import codes
 from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
 from weave.api.traffic.sites import BackendState, ProxyType
 from weave.api.traffic.via import FORWARDER_PROJECT
+from weave.model.addresses import IPAddress
 from weave.model.networks import NetworkMap
 from weave.traffic.sites.routing.conflicts import DisabledRouter, has_conflicting_tls_options, may_take_over
 from weave.traffic.sites.routing.declarations import Declarations, is_complete, resolve
@@ -37,7 +38,7 @@ from weave.traffic.sites.routing.precedence import (
 )
 from weave.traffic.sites.routing.reservations import Reservation
 from weave.traffic.sites.routing.versions import Availability, Exclusion
-from weave.traffic.sites.state import Member, ServingHosts, SiteSettings
+from weave.traffic.sites.state import Member, Memberships, ServingHosts, SiteSettings
 from weave.traffic.sites.status.unused_labels import find_unused_logins, unused_login_finding
 from weave.traffic.sites.traefik.objects import (
     MIDDLEWARES,
@@ -115,6 +116,20 @@ class SiteTable:
         name = router.proxy_object.name
         return self.definitions.get(ObjectName(name.protocol, SERVICES, router.proxy_object.options["service"]))
 
+    def find_backend_ip(self, member: Member, proxy: Memberships) -> IPAddress | None:
+        """Return the IP to which a proxy in these networks forwards the requests for a container.
+
+        The forwarder of `weave service add --site` is in every network, unless it has `--site-network`. Among several
+        proxies, a public proxy would then serve an internal site.
+        """
+        container = member.container
+        is_in_every_network = container.project == FORWARDER_PROJECT and not all(
+            network for _, network in container.addresses
+        )
+        if is_in_every_network and self.has_several_proxies:
+            return None
+        return member.address_for(proxy, self.networks)
+
 
 def build_table(
     members: Iterable[Member], settings: SiteSettings, hosts: ServingHosts, networks: NetworkMap
@@ -122,8 +137,6 @@ def build_table(
     """Return the table for the containers of all hosts."""
     oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
     oldest_first = _reject_unknown_options(oldest_first, settings, networks)
-    if len(settings.proxies) > 1:
-        oldest_first = [*map(_require_site_network, oldest_first)]
     builder = _TableBuilder(settings, SiteTable(hosts, networks, has_several_proxies=len(settings.proxies) > 1))
     for member in oldest_first:
         builder.claim_host_names(member)
@@ -151,15 +164,6 @@ def _reject_unknown_options(members: list[Member], settings: SiteSettings, netwo
         return [proxy for proxy in proxies if member.address_for(proxy.memberships, networks)]
 
     return [member.checked_against(list_proxies(member)) for member in members] if proxies else members
-
-
-def _require_site_network(member: Member) -> Member:
-    """Reject the site of a service that names no network. Its forwarder is in the networks of all proxies."""
-    container = member.container
-    if container.project != FORWARDER_PROJECT or all(network for _, network in container.addresses):
-        return member
-    error = f"there are several proxies, so `weave service add {container.service}` needs --site-network"
-    return Member(member.peer, container, error=error)
 
 
 def _list_unused_labels(members: Sequence[Member], proxies: Container[Member]) -> Iterator[Problem]:
@@ -378,7 +382,7 @@ class _TableBuilder:
     def _availability_of(self, member: Member) -> Availability:
         table = self.table
         is_eligible = bool(table.hosts.select([member]))
-        addresses = (member.address_for(proxy.memberships, table.networks) for proxy in table.proxies)
+        addresses = (table.find_backend_ip(member, proxy.memberships) for proxy in table.proxies)
         return Availability(
             is_reachable=is_eligible and any(addresses),
             is_up=table.hosts.state_of(member) is BackendState.UP,

@@ -55,7 +55,7 @@ def _list_sites(
     backends = [
         SiteBackend(address, server.port, server.scheme == "https")
         for member, server in with_port.items()
-        if (address := member.address_for(proxy.memberships, table.networks))
+        if (address := table.find_backend_ip(member, proxy.memberships))
     ]
     if not members or (with_port and not backends) or not _is_safe_to_request(table, router):
         return

@@ -100,7 +100,7 @@ def _describe_backend(
         return row, in_scope
     row["Port"] = f"{'udp' if router.proxy_object.name.protocol == 'udp' else 'tcp'}/{server.port}"
     addresses = {
-        proxy: address for proxy in proxies if (address := member.address_for(proxy.memberships, table.networks))
+        proxy: address for proxy in proxies if (address := table.find_backend_ip(member, proxy.memberships))
     }
     if addresses:
         address = next(iter(addresses.values()))

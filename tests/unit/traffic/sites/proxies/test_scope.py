@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.traffic.sites.builders import member, parse_document, table_of
 from weave.api.traffic.sites import ProxyType
+from weave.api.traffic.via import FORWARDER_PROJECT
 from weave.traffic.sites.proxies.documents import render_caddyfile, render_traefik
 from weave.traffic.sites.state import Member, SiteSettings
 from weave.traffic.sites.status.probe_targets import describe_proxy
@@ -42,6 +43,15 @@ def test_a_dashboard_belongs_to_its_own_proxy_in_any_network(edge: Member) -> No
     assert "traefik.test" not in str(public_config(edge))
     assert not describe_proxy(table, SiteSettings(PROXIES), EXT, is_outdated=False).sites
     assert list_sites(table, SiteSettings(PROXIES), {}).proxies_by_host_name == {"traefik.test": {edge}}
+
+
+@pytest.mark.parametrize(("network", "state"), [("", "isolated"), ("proxy", "isolated"), ("public", "up")])
+def test_a_public_proxy_serves_a_device_only_with_its_site_network(network: str, state: str) -> None:
+    addresses = ((ip_interface("10.32.0.3/12"), network),)
+    forwarder = member(3, FORWARDER_PROJECT, {"weave.site": "nas.test"}, addresses=addresses)
+    assert ("nas.test" in str(public_config(forwarder))) == (state == "up")
+    [site] = list_sites(table_of(EXT, forwarder, proxies=PROXIES), SiteSettings(PROXIES), {}).rows
+    assert [backend["State"] for backend in site["Backends"]] == [state]
 
 
 def test_a_site_can_use_a_middleware_of_another_network() -> None:
