@@ -99,9 +99,7 @@ def _describe_backend(
             row["State"] = BackendState.ISOLATED.value
         return row, in_scope
     row["Port"] = f"{'udp' if router.proxy_object.name.protocol == 'udp' else 'tcp'}/{server.port}"
-    addresses = {
-        proxy: address for proxy in proxies if (address := table.find_backend_ip(member, proxy.memberships))
-    }
+    addresses = {proxy: address for proxy in proxies if (address := table.find_backend_ip(member, proxy.memberships))}
     if addresses:
         address = next(iter(addresses.values()))
         sources = (own for proxy in addresses for own, _ in proxy.container.addresses)
