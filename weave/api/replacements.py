@@ -64,5 +64,7 @@ class ReadinessReport(TypedDict):
     """Why the container is not ready, such as `does not listen on port 80`; empty if it is ready."""
     HasFailed: bool
     """Waiting is useless."""
+    IsStable: bool
+    """The container has a health check, or has stayed up for `STABLE_S`. Until then, a deployment watches it."""
     Ports: list[int]
     """The TCP ports on which the container listens, or else those of its predecessor."""

@@ -318,7 +318,9 @@ class FakeReplacements:
         pass
 
     async def read_readiness(self, containers: Sequence[str]) -> dict[str, ReadinessReport]:
-        return dict.fromkeys(containers, ReadinessReport(Reason="is not healthy", HasFailed=False, Ports=[]))
+        return dict.fromkeys(
+            containers, ReadinessReport(Reason="is not healthy", HasFailed=False, IsStable=True, Ports=[])
+        )
 
     def list_reports(self) -> list[ReplacementReport]:
         return []

@@ -169,7 +169,10 @@ class MemoryHost:
 
     def list_containers(self, *, asks_router: bool = False) -> list[Container]:
         self.world.tick()
-        return [replace(row, readiness=READY if asks_router else None) for row in self.containers.values()]
+        return [
+            replace(row, readiness=READY | {"IsStable": row.id not in self.world.young} if asks_router else None)
+            for row in self.containers.values()
+        ]
 
     def inherit_ips(self, service: str, _ips: Mapping[str, Sequence[str]], *, waits: bool) -> None:
         self.world.tick()
@@ -303,6 +306,8 @@ class MemoryHost:
         }
         self.world.events.append(f"{self.name}: start {name}")
         self.world.on_start(name, tokens)
+        if self.world.needs_watch:
+            self.world.young.add(container.id)
         self.containers = {key: replace(row, uptime_s=row.uptime_s + 1) for key, row in self.containers.items()}
         status = "exited" if container.image_id in ("crash", "job") else "running"
         self.containers[name] = replace(
@@ -325,6 +330,9 @@ class MemoryWorld:
         self.events: list[str] = []
         self.output: list[str] = []
         self.on_start: Callable[[str, Mapping[str, int]], None] = lambda _name, _tokens: None
+        self.needs_watch = False
+        self.young: set[str] = set()
+        """The IDs of the containers that have started while `needs_watch` was set, and are not yet stable."""
         self.on_check: Callable[[], None] = lambda: None
         self.fault: tuple[int, BaseException] | None = None
         """The number of operations that still succeed, and the error of all further ones."""

@@ -71,7 +71,10 @@ def weave(states, own, *arguments):
         case ("service", "rm", option):
             return log(f"weave service rm {option}")
         case ("replace", *options) if all(option.startswith("--check=") for option in options):
-            return {row["Id"]: {"Reason": "", "HasFailed": False, "Ports": []} for row in own["containers"]}
+            return {
+                row["Id"]: {"Reason": "", "HasFailed": False, "IsStable": True, "Ports": []}
+                for row in own["containers"]
+            }
         case ("replace", *_):
             return None
         case ("check", "--quote") if own.get("quote"):

@@ -17,6 +17,7 @@ from weave.deployer.compose.state import HostState
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 
 AFTER_JOB = {"migrate": {"condition": "service_completed_successfully"}}
+AFTER_WEB = {"web": {"condition": "service_started"}}
 SHARED = [{"source": "shared"}]
 SHARES_APP = {"volumes_from": ["app"], "depends_on": {"app": {"condition": "service_started"}}}
 
@@ -123,6 +124,43 @@ def test_a_late_crash_shows_its_log_and_is_restored_on_all_hosts(memory: MemoryW
         deploy(memory, "late", hosts="ab")
     assert ("a: logs web" in memory.events, memory.images_of("web")) == (True, ["good", "good"])
     assert [entry.outcome for entry in memory.history.values()] == [Outcome.GOOD, Outcome.FAILED]
+
+
+def start_watching(memory: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each wait of the deployer end the watch of all containers. The image `late` crashes at that moment."""
+
+    def sleep(_seconds: float) -> None:
+        memory.events.append("watch")
+        memory.young.clear()
+        for host in memory.hosts.values():
+            late = {name: row for name, row in host.containers.items() if row.image_id == "late"}
+            host.containers |= {name: replace(row, status="exited", exit_code=1) for name, row in late.items()}
+
+    memory.needs_watch = True
+    memory.on_check = lambda: memory.events.append("check")
+    monkeypatch.setattr("weave.deployer.compose.executor.time.sleep", sleep)
+
+
+@pytest.mark.parametrize(
+    ("second", "keys", "events"),
+    [
+        ("api", {}, ["a: start web", "b: start api", "check", "watch"]),
+        ("web", {}, ["a: start web", "watch", "b: start web", "check", "watch"]),
+        ("api", {"depends_on": AFTER_WEB}, ["a: start web", "watch", "b: start api", "check", "watch"]),
+    ],
+)
+def test_a_watch_delays_only_dependants_and_the_next_replica(memory, monkeypatch, second, keys, events) -> None:
+    memory.up({"a": {"web": service(image="1")}, "b": {second: service(image="1", **keys)}})
+    start_watching(memory, monkeypatch)
+    assert memory.up({"a": {"web": service(image="2")}, "b": {second: service(image="2", **keys)}}) == events
+
+
+def test_all_services_that_crash_during_their_watch_are_restored(memory, monkeypatch) -> None:
+    memory.up({"a": {"web": service(image="good")}, "b": {"api": service(image="good")}})
+    start_watching(memory, monkeypatch)
+    with pytest.raises(EnvironmentFailure, match=r"previous release of web again.*previous release of api again"):
+        memory.up({"a": {"web": service(image="late")}, "b": {"api": service(image="late")}})
+    assert (memory.images_of("web"), memory.images_of("api")) == (["good"], ["good"])
 
 
 def test_a_host_keeps_five_good_releases_and_a_failed_one_displaces_none(memory: MemoryWorld) -> None:

@@ -221,7 +221,12 @@ def test_a_writable_file_is_sent_only_over_the_deployed_content(deployed, on_hos
         (Goal.WORKING, {"uptime_s": 1}, Verdict()),
         (Goal.WORKING, {"uptime_s": 1, "health": "healthy"}, Verdict(is_ready=True)),
         (Goal.WORKING, {"uptime_s": 9, "health": "starting"}, Verdict()),
-        (Goal.WORKING, {"readiness": {"Reason": "", "HasFailed": False}}, Verdict(is_ready=True)),
+        (Goal.WORKING, {"readiness": {"Reason": "", "HasFailed": False, "IsStable": True}}, Verdict(is_ready=True)),
+        (
+            Goal.WORKING,
+            {"readiness": {"Reason": "", "HasFailed": False, "IsStable": False}},
+            Verdict(is_ready=True, needs_watch=True),
+        ),
         (Goal.WORKING, {"readiness": {"Reason": "is not healthy", "HasFailed": False}}, Verdict()),
         (Goal.WORKING, {"readiness": {"Reason": "is deaf", "HasFailed": True}}, Verdict(failure="is deaf")),
         (Goal.WORKING, {"uptime_s": 9, "restarts": 1}, Verdict(failure="has crashed, and was restarted")),

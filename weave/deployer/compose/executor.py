@@ -2,7 +2,7 @@
 
 import signal
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
@@ -84,6 +84,8 @@ class Executor:
         self._copies = copies
         self._builder = builder
         self._project = project
+        self._watched: list[tuple[str, str]] = []
+        """The hosts and services whose watch overlaps the later steps, until the final check has passed."""
 
     def run(self, steps: Iterable[Step]) -> None:
         """Print and run the steps in order; raise `EnvironmentFailure` at the first that fails."""
@@ -107,7 +109,9 @@ class Executor:
                 self._run_step(step)
             except EnvironmentFailure as exc:
                 _allow_interrupt()
-                if results := [result for row in self._select_restores(step, exc) if (result := self._restore(row))]:
+                restores = self._select_restores(step, exc)
+                results = [*map(self._restore, restores), *self._end_watches(exc, restores)]
+                if results := [*filter(None, results)]:
                     raise EnvironmentFailure(". ".join([str(exc).rstrip("."), *results])) from exc
                 raise
 
@@ -140,7 +144,7 @@ class Executor:
             case Move():
                 self._move(step)
             case Await():
-                self._await(step.host, step.goals)
+                self._await(step.host, step.goals, step.overlapped)
             case Start():
                 self._start(step)
             case Check():
@@ -216,7 +220,8 @@ class Executor:
                 start((), recreated=())
             (name,) = step.goals
             self._hosts[step.host].replace(self._plan.number, name, release.scale_of(name), step.update)
-        self._await(step.host, step.goals)
+        self._await(step.host, step.goals, step.overlapped)
+        self._watched += [(step.host, service) for service in sorted(step.overlapped)]
 
     def _select_restores(self, step: Step, error: EnvironmentFailure) -> list[Restore]:
         """A failed start concerns its host. A later crash concerns all hosts, because those have the same revision."""
@@ -225,6 +230,21 @@ class Executor:
         return [
             row for row in self._plan.restores if isinstance(error, ServiceFailure) and row.service == error.service
         ]
+
+    def _end_watches(self, error: EnvironmentFailure, restored: Collection[Restore]) -> Iterator[str]:
+        """Restore each further service that crashes during its watch, as several do that share a bad image."""
+        failed = {row.service for row in restored} | ({error.service} if isinstance(error, ServiceFailure) else set())
+        for host, service in self._watched:
+            if service in failed:
+                continue
+            try:
+                self._await(host, {service: Goal.WORKING})
+            except ServiceFailure as exc:
+                yield str(exc)
+                yield from (self._restore(row) for row in self._plan.restores if row.service == service)
+            except EnvironmentFailure as exc:
+                yield f"{service} was not verified: {exc}"
+                return
 
     def _restore(self, step: Restore) -> str:
         """Start the good version of a service again, and describe the result; empty if that version still runs."""
@@ -266,6 +286,7 @@ class Executor:
                 f"{self._project.name} is deployed, but does not work: {step.host}: `weave check` fails with "
                 "the findings above"
             )
+        self._watched.clear()
 
     def _prune(self, step: Prune) -> None:
         """The releases go last, so a repetition finds that work is left."""
@@ -274,7 +295,7 @@ class Executor:
         transfer.prune(host, step.images)
         host.prune(step.kept, sorted(digests))
 
-    def _await(self, name: str, goals: Mapping[str, Goal]) -> None:
+    def _await(self, name: str, goals: Mapping[str, Goal], overlapped: Collection[str] = ()) -> None:
         _allow_interrupt()
         host = self._hosts[name]
         restarts = {container.id: container.restarts for container in self._states[name].containers}
@@ -288,7 +309,7 @@ class Executor:
                 now, is_ready = time.monotonic(), True
                 for container in containers:
                     verdict = health.evaluate(container, goals[container.service], restarts.get(container.id, 0))
-                    is_ready &= verdict.is_ready
+                    is_ready &= verdict.is_ready and (container.service in overlapped or not verdict.needs_watch)
                     failure = verdict.failure
                     if (
                         failure

@@ -79,7 +79,7 @@ async def test_the_ports_of_a_replica_outlast_versions_that_never_listen(monkeyp
         assert "listens on no port" in await host.replace("new", "next", order=Order.STOP_FIRST)
         async with host.router() as controller:
             assert await controller.read_readiness(["web", "new"]) == {
-                "next": {"Reason": "listens on no port", "HasFailed": True, "Ports": [80]}
+                "next": {"Reason": "listens on no port", "HasFailed": True, "IsStable": True, "Ports": [80]}
             }
 
 

@@ -30,6 +30,8 @@ class Verdict:
     is_ready: bool = False
     failure: str = ""
     may_recover: bool = False
+    needs_watch: bool = False
+    """The container is ready, but has not yet stayed up for `STABLE_S`."""
 
 
 def evaluate(container: Container, goal: Goal, earlier_restarts: int = 0) -> Verdict:
@@ -56,7 +58,9 @@ def evaluate(container: Container, goal: Goal, earlier_restarts: int = 0) -> Ver
         return Verdict(container.health == "healthy" if container.health else (container.uptime_s or 0) >= STABLE_S)
     if container.readiness["HasFailed"]:
         return Verdict(failure=container.readiness["Reason"], may_recover=goal is not Goal.WORKING)
-    return Verdict(is_ready=not container.readiness["Reason"])
+    if container.readiness["Reason"]:
+        return Verdict()
+    return Verdict(is_ready=True, needs_watch=not container.readiness["IsStable"])
 
 
 def fails_deployment(finding: FindingReport) -> bool:

@@ -3,7 +3,8 @@
 `up`, `down` and `rollback` differ only in their `Intent`. The steps have this order:
 
 1. Record the target, bring the images, and upload the release. No container is affected.
-2. Start the services in waves, each on one host. A wave must work before the next one begins.
+2. Start the services in waves, each on one host. A wave must be ready before the next one begins. A service must also
+   have stayed up before its dependants and its next replica start, and before its predecessor on another host goes.
 3. Run the final check, record the release as good, and delete what the hosts no longer keep.
 
 A container is up to date only if it has the wanted revision, so a plan never depends on how an earlier one has ended.
@@ -198,6 +199,7 @@ class _Planner:
         self._waves = list(self._list_waves())
         self._changes = self._find_changes()
         self._departed = {host: self._list_departed(host) for host in states}
+        self._overlapped = set(self._list_overlapped())
 
     def plan(self) -> Plan:
         started = {unit for unit, change in self._changes.items() if change != _KEEP}
@@ -526,8 +528,24 @@ class _Planner:
                 yield from self._vacate_and_start(host, names, departed, pending_moves)
             for _, name in wave:
                 yield from self._hand_over(host, name, departed)
-        yield from final_waits
-        yield from (self._remove(host, departed[host]) for host in reversed(list(self._releases)) if departed[host])
+        removals = [self._remove(host, departed[host]) for host in reversed(list(self._releases)) if departed[host]]
+        for wait in final_waits:  # a removed service may be the predecessor of any other, under an old name
+            yield wait if removals else replace(wait, overlapped=self._select_overlapped(wait.host, wait.goals))
+        yield from removals
+
+    def _list_overlapped(self) -> Iterator[Unit]:
+        """Yield the services whose watch no later step needs. A new server has no known port, so it needs the watch."""
+        departed = {*names for names in self._departed.values()}
+        needed: set[str] = set()
+        for host, name in reversed(self._ordered_units):
+            is_started = self._changes.get((host, name), _KEEP) != _KEEP
+            if is_started and name not in needed and name not in departed and self._choose_goal(name) is Goal.WORKING:
+                yield host, name
+            if is_started or name in needed:
+                needed.update([name, *self._dependencies[name]])
+
+    def _select_overlapped(self, host: str, names: Collection[str]) -> frozenset[str]:
+        return frozenset(name for name in names if (host, name) in self._overlapped)
 
     def _list_final_waits(self) -> list[Await]:
         """A service that has worked must stay up. Any other service must work by now."""
@@ -609,6 +627,7 @@ class _Planner:
             changes={name: self._changes[host, name] for name in names},
             removed=tuple(removed),
             files=tuple(sorted(files)),
+            overlapped=self._select_overlapped(host, names),
         )
 
     def _choose_goal(self, name: str) -> Goal:

@@ -159,6 +159,8 @@ class Await:
 
     host: str
     goals: Mapping[str, Goal]
+    overlapped: frozenset[str] = frozenset()
+    """The services that only have to be ready, because the final check ends their watch."""
 
     def describe(self) -> str:
         """Return the line of the printed plan."""
@@ -178,6 +180,8 @@ class Start:
     """The source and the digest of each writable file to send."""
     update: Update | None = None
     """How the router replaces the containers of the step's only service."""
+    overlapped: frozenset[str] = frozenset()
+    """The services that only have to be ready, because no later step depends on their watch."""
 
     def describe(self) -> str:
         """Return the lines of the printed plan."""

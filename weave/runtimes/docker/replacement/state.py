@@ -158,19 +158,19 @@ def choose_required_ports(new: DockerContainer, old_ports: Set[int], unused_port
 
 
 def explain_unready(replacement: Replacement, new: Inspection, listening: Set[int], uptime_s: float) -> str:
-    """Return why a running container is not ready; empty if it is ready."""
+    """Return why a running container cannot take over; empty if it can. Without a port, only its uptime is evidence."""
+    if replacement.required_ports or replacement.ports or new.health_status:
+        return _explain_not_serving(replacement, new, listening)
+    return "" if uptime_s >= STABLE_S else f"has not run for {STABLE_S} s"
+
+
+def _explain_not_serving(replacement: Replacement, new: Inspection, listening: Set[int]) -> str:
     if new.health_status not in ("", "healthy"):
         return "is not healthy"
     if replacement.required_ports and not new.health_status:
         missing = replacement.required_ports - listening
         return f"does not listen on port {min(missing)}" if missing else ""
-    if replacement.ports:
-        return "" if listening else "listens on no port"
-    return _explain_unstable(new, uptime_s)
-
-
-def _explain_unstable(container: Inspection, uptime_s: float) -> str:
-    return "" if container.health_status or uptime_s >= STABLE_S else f"has not run for {STABLE_S} s"
+    return "listens on no port" if replacement.ports and not listening else ""
 
 
 def ready_timeout_s(container: Inspection) -> float:
@@ -186,13 +186,19 @@ def evaluate_readiness(
     An earlier restart does not count, because it may be older than the deployment that asks.
     """
     replacement = replacement or Replacement(old="", new=container.container_id, phase=Phase.ENDED)
-    ports = sorted(listening or replacement.ports)
     if container.state == "created":
-        return {"Reason": "has not started", "HasFailed": False, "Ports": ports}
-    if failure := explain_failure(replace(container, restart_count=0)):
-        return {"Reason": failure, "HasFailed": True, "Ports": ports}
-    reason = explain_unready(replacement, container, listening, uptime_s) or _explain_unstable(container, uptime_s)
-    return {"Reason": reason, "HasFailed": bool(reason) and uptime_s >= ready_timeout_s(container), "Ports": ports}
+        reason, has_failed = "has not started", False
+    elif reason := explain_failure(replace(container, restart_count=0)):
+        has_failed = True
+    else:
+        reason = _explain_not_serving(replacement, container, listening)
+        has_failed = bool(reason) and uptime_s >= ready_timeout_s(container)
+    return {
+        "Reason": reason,
+        "HasFailed": has_failed,
+        "IsStable": bool(container.health_status) or uptime_s >= STABLE_S,
+        "Ports": sorted(listening or replacement.ports),
+    }
 
 
 def identify_replica(container: DockerContainer) -> str:
