@@ -10,4 +10,4 @@ semver=${BASH_REMATCH[1]}${BASH_REMATCH[2]:+-}${BASH_REMATCH[2]}${BASH_REMATCH[4
 
 sed -i "s/\"$version\"/\"$new\"/" weave/__init__.py weave/cni/weave-net
 sed -i "s/^version: .*/version: $semver/" deploy/helm/weave/Chart.yaml
-set_image "${2:-$DEFAULT_REPOSITORY}" "${new/+/-}" deploy/{helm,kubernetes,overlays,uninstall.yaml} examples docs/install.md
+set_image "${2:-$DEFAULT_REPOSITORY}" "${new/+/-}" deploy/{helm,kubernetes,overlays,uninstall.yaml} examples docs/reference/installation.md

@@ -1,6 +1,6 @@
-"""Select the results that the README and docs/performance.md show. `results.json` has all results.
+"""Select the results that the README and the manual show. `results.json` has all results.
 
-Each row of the README compares like with like. A cost of the default installation is shown beside the result.
+The README shows the default installation, which encrypts, also where an unencrypted network is faster.
 """
 
 from dataclasses import dataclass
@@ -18,38 +18,24 @@ class Headline:
     baseline: str
 
 
-_UNENCRYPTED = "{weave, unencrypted}"
-_BOTH = "{weave, unencrypted}; with the sleeve and a policy: {weave, default installation}"
-_SWARM = "Swarm: {Swarm, unencrypted}"
+_DEFAULT = "{weave, default installation}"
+_SWARM = "Swarm, unencrypted: {Swarm, unencrypted}"
 
 _README = (
-    Headline("TCP throughput, unencrypted", "docker-peers", "TCP stream of 5 s", _UNENCRYPTED, _SWARM),
     Headline(
-        "TCP throughput, encrypted by the sleeve in user space",
-        "sleeve",
-        "TCP throughput",
-        "{sleeve}",
-        "wireguard-go: {wireguard-go}",
-    ),
-    Headline(
-        "TCP throughput, encrypted by the kernel's WireGuard",
+        "TCP stream, with the kernel's WireGuard",
         "kernel-modes",
         "TCP throughput, `vxlan+wireguard` ÷ plain WireGuard, host to host",
         "{} of the baseline",
         "plain WireGuard, both under user-mode Linux",
     ),
+    Headline("TCP stream, with the userspace tunnel", "docker-peers", "TCP stream of 5 s", _DEFAULT, _SWARM),
+    Headline("TCP round trips, with the userspace tunnel", "docker-peers", "TCP round trips", _DEFAULT, _SWARM),
     Headline(
-        "time from the daemons' start to the first request, unencrypted",
-        "docker-peers",
-        "starting the daemons until the first request",
-        _BOTH,
-        _SWARM,
-    ),
-    Headline(
-        "memory (PSS) per host above Docker, unencrypted",
+        "memory per host, with the userspace tunnel and a policy",
         "docker-peers",
         "PSS of a host after `weave check`, above plain Docker",
-        _BOTH,
+        _DEFAULT,
         _SWARM,
     ),
 )
@@ -86,4 +72,4 @@ SELECTED_ROWS = {
     "recovery": "`nft flush|a server's exit|outage (after|while the router)",
     "clusters": "TCP throughput|outage",
 }
-"""A regular expression for the start of each row that docs/performance.md shows. Other benches show all their rows."""
+"""A regular expression for the start of each row that the manual shows. Other benches show all their rows."""

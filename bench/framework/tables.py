@@ -1,4 +1,4 @@
-"""`python -m bench tables`: generate the tables of the README and of docs/performance.md from the stored results.
+"""`python -m bench tables`: generate the tables of the README and of the manual from the stored results.
 
 A page has the results of some benches between the lines `<!-- bench: NAME ... -->` and `<!-- end -->`. The blocks
 of `SUMMARIES` select single results instead. All other text is written by hand, and must stay true whatever the
@@ -14,7 +14,9 @@ from bench.framework.headlines import SELECTED_ROWS, SUMMARIES, Headline
 from bench.framework.report import Row, markdown_table
 from bench.framework.results import Record
 
-README, PERFORMANCE = PAGES = (REPOSITORY / "README.md", REPOSITORY / "docs" / "performance.md")
+MANUAL_PAGES = (REPOSITORY / "docs" / "performance.md", REPOSITORY / "docs" / "reference" / "benchmarks.md")
+"""Each bench has one block on one of these pages."""
+PAGES = (REPOSITORY / "README.md", *MANUAL_PAGES)
 BLOCK = re.compile(r"^<!-- bench: ([\w -]+) -->$.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
 SIDE = re.compile(r"\{([^}]*)\}")
 PROVENANCE = "provenance"

@@ -1,5 +1,5 @@
 # Two services of Podman on a weave network that spans hosts.
-#   podman-compose up -d        on each host; each needs a router and the configuration of docs/runtimes.md
+#   podman-compose up -d        on each host; each needs a router and the configuration of docs/reference/installation.md
 # `web` resolves to the IPs of the `web` containers.
 
 services:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run the router from its image on two hosts with Podman, as docs/install.md says, and replace the image while containers
+# Run the router from its image on two hosts with Podman, as the manual says, and replace the image while containers
 # talk: tests/install/containers.sh ARCHIVE, with the archive that deploy/image.sh leaves. Needs root and podman.
 #
 # A host has namespaces of its own for network, mounts and its name, and a store of images of its own.

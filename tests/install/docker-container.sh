@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run the router in a container of Docker, as docs/install.md says: the wrapper script, a restart, and a power cut.
+# Run the router in a container of Docker, as the manual says: the wrapper script, a restart, and a power cut.
 #
 #   tests/install/docker-container.sh ARCHIVE [DOCKERD]      ARCHIVE is a release's Docker archive. Needs root.
 set -euo pipefail

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Install weave from a git repository as docs/install.md says, in a fresh system: scripts/fresh.sh SUITE tests/install/pip.sh
+# Install weave from a git repository as the manual says, in a fresh system: scripts/fresh.sh SUITE tests/install/pip.sh
 # Then use it: the demo, a service made and undone.
 set -eux
 apt-get update -qq

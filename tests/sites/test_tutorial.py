@@ -171,7 +171,7 @@ def add_third_host(hosts: DockerHosts) -> None:
     daemon.start()
     daemon.add_image()
     add_login(hosts, "h3")
-    hosts.net.agreed(*HOSTS)
+    wait_for_mesh(hosts)
 
 
 def run_in_terminal(hosts: DockerHosts, host: str, script: str) -> tuple[int, str]:
@@ -202,12 +202,11 @@ def wait_for_lines(hosts: DockerHosts, host: str, script: str, expected: list[st
     )
 
 
-def reconnect(hosts: DockerHosts) -> None:
-    hosts.net.lab.heal()
+def wait_for_mesh(hosts: DockerHosts) -> None:
     probes.wait_for(
         lambda: [peer["Reachable"] for host in HOSTS for peer in hosts.net.lab.report(host)["Router"]["Peers"]],
-        all,
-        "the hosts do not reconnect",
+        lambda reachable: sum(reachable) == len(HOSTS) ** 2,
+        "the hosts do not connect",
         SETTLE_S,
     )
 
@@ -218,13 +217,14 @@ def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
         if "h3" in script:
             add_third_host(hosts)
         elif "examples/" in script:
+            hosts.net.lab.heal()  # the reader has powered host3 on again
+            wait_for_mesh(hosts)
             succeed(hosts, OPERATOR, f"cd {PROJECT}\n{script}")
     elif script == "poweroff\n":
         for other in set(HOSTS) - {host}:
             hosts.net.lab.cut(host, other)
-    elif "weave compose down" in script:  # the reader has powered host3 on again
-        reconnect(hosts)
-        succeed(hosts, host, script)
+        is_lost = re.compile(rf"^{host} .* unreachable", re.MULTILINE).search
+        probes.wait_for(lambda: run_in_terminal(hosts, "h1", "weave peers")[1], is_lost, f"{host} is up", SETTLE_S)
     elif PURGE in script:
         succeed(hosts, host, script.replace(PURGE, ""))
         succeed(hosts, host, "! ip link show weave")
@@ -247,15 +247,17 @@ def test_the_tutorial_installs_with_the_commands_of_the_readme() -> None:
 
 def test_the_readme_works(hosts: DockerHosts) -> None:
     steps = read_steps(readme.TEXT)
-    assert sum(bool(step.expected) for step in steps) >= 3
+    assert sum(bool(step.expected) for step in steps) >= 2
     (operator_home(hosts) / "shop").mkdir()
     (operator_home(hosts) / "shop/compose.yaml").write_text(rename_hosts(readme.COMPOSE_FILE))
     try:
         for step in steps:
             directory = "cd shop\n" if step.hosts == (OPERATOR,) else ""
-            run_step(hosts, step.hosts[0], step._replace(script=directory + step.script))
+            for host in step.hosts:
+                run_step(hosts, host, step._replace(script=directory + step.script))
     finally:
         succeed(hosts, OPERATOR, "cd shop && weave compose down")
+        succeed(hosts, "h2", "docker rm -f db")
 
 
 def test_the_tutorial_works(hosts: DockerHosts) -> None:

@@ -1,6 +1,6 @@
 """Check that a host is a supported platform, before a daemon starts or `weave install` changes the host.
 
-docs/install.md lists the platforms. Only `check_platform` inspects the host.
+docs/reference/installation.md lists the platforms. Only `check_platform` inspects the host.
 """
 
 import os

@@ -59,7 +59,7 @@ class _UserNamespaceProbe:
         if self._is_allowed is None:
             self._is_allowed = _passes_dry_run(netns)
             if self._is_allowed is False:
-                log.info("%s; docs/install.md lists the features that need it", FORBIDDEN)
+                log.info("%s; docs/reference/installation.md lists the features that need it", FORBIDDEN)
         return bool(self._is_allowed)
 
 

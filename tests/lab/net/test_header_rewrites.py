@@ -24,7 +24,7 @@ pytestmark = LAB
 LOAD_BALANCERS = (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT, hooks.HOST_PORTS)
 WITH_FALLBACK = ("policy", hooks.NAT, hooks.DNS_PORT_REWRITE, hooks.REPLY_SOURCE, hooks.PRIMARY_IP, *LOAD_BALANCERS)
 UNAVAILABLE = (hooks.VIP_SNAT, hooks.VIP_RETURN_PATH, hooks.EGRESS_REDIRECT, *hooks.RELAYS.values())
-"""docs/install.md lists the features of these tables."""
+"""docs/reference/installation.md lists the features of these tables."""
 
 
 @pytest.fixture(scope="module")

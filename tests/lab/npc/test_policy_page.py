@@ -1,4 +1,4 @@
-"""The lab of docs/policy.md, followed word for word."""
+"""The lab of docs/lab.md, followed word for word."""
 
 import os
 import re
@@ -13,12 +13,12 @@ from tests.lab.world import LAB
 from weave.lab.lab import temporary_lab
 
 pytestmark = [*LAB, pytest.mark.exhaustive]
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "policy.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "lab.md"
 
 
 def steps() -> Iterator[tuple[str, list[str]]]:
     """Yield each command of the section with the lines that it should print."""
-    section = PAGE.read_text(encoding="utf-8").partition("## Try it in a lab\n")[2].partition("\n## ")[0]
+    section = PAGE.read_text(encoding="utf-8").partition("## Try a policy\n")[2].partition("\n## ")[0]
     for block in re.findall(r"(?:^    .*\n?)+", section, re.MULTILINE):
         text = re.sub("^    ", "", block, flags=re.MULTILINE)
         if not text.startswith("$ "):

@@ -1,4 +1,4 @@
-"""Debian's Podman with the configuration of docs/runtimes.md, on a lab host and without the machine's Podman.
+"""Debian's Podman with the configuration of docs/reference/installation.md, on a lab host.
 
 h1   router <- weave-net <- podman run --network weave      images are made here: no registry is asked
 h2   router, and a container to talk to
@@ -27,7 +27,7 @@ from weave.lab import kernel
 from weave.lab.names import namespace
 from weave.model.containers.foreign_interfaces import DOCKER_GATEWAY
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "runtimes.md"
+DOCUMENT = Path(__file__).parents[3] / "docs" / "reference" / "installation.md"
 pytestmark = [*LAB, pytest.mark.needs("podman", "runc", "/usr/lib/cni/portmap")]
 IMAGE = "lab.local/busybox:1"
 LIMITS = '[containers]\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n'
@@ -89,8 +89,8 @@ def podman_with_cni() -> list[str]:
 
 
 def documented(language: str) -> str:
-    """Return the block that docs/runtimes.md has for Podman in a language."""
-    chapter = DOCUMENT.read_text().partition("\n### Podman with CNI")[2]
+    """Return the block that the manual has for Podman in a language."""
+    chapter = DOCUMENT.read_text().partition("\n## Podman with CNI")[2]
     found = re.search(rf"```{language}\n(.*?)```", chapter, re.DOTALL)
     assert found is not None
     return found[1]

@@ -17,7 +17,8 @@ def test_the_published_tables_are_current(page):
 
 @pytest.mark.slow
 def test_every_bench_has_one_block_and_every_result_has_a_bench():
-    names = " ".join(tables.BLOCK.findall(tables.PERFORMANCE.read_text(encoding="utf-8"))).split()
+    text = "".join(page.read_text(encoding="utf-8") for page in tables.MANUAL_PAGES)
+    names = " ".join(tables.BLOCK.findall(text)).split()
     assert sorted(names) == sorted([*benches(), tables.PROVENANCE])
     assert results.load().keys() <= set(names)
 

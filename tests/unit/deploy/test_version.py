@@ -10,7 +10,7 @@ import yaml
 from tests.programs import PROJECT
 from weave import __version__
 
-COPIED = ("deploy", "examples", "docs/install.md", "weave/__init__.py", "weave/cni/weave-net")
+COPIED = ("deploy", "examples", "docs/reference/installation.md", "weave/__init__.py", "weave/cni/weave-net")
 
 
 @pytest.fixture

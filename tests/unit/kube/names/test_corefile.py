@@ -17,7 +17,7 @@ from weave.kube.names.corefile import (
     reverse_zones,
 )
 
-GUIDE = Path(__file__).parents[4] / "docs" / "kubernetes-features.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "reference" / "kubernetes-options.md"
 STUB = StubZone("weave.local", (ip_network("10.32.0.0/15"),), ("169.254.253.53", "169.254.253.54"))
 FILES = {
     "kubeadm": KUBEADM,
