@@ -35,14 +35,22 @@ HOSTS = ("h1", "h2")
 PATHS = ("web", SERVICE_NAME, "traefik")
 CHANGES = ("update", "update", "broken", "scale", "place", "place", "move", "db", "db", "rollback")
 HARMLESS_FAULTS = ("none", "kill", "interrupt")
-FAULTS = (*HARMLESS_FAULTS, "router", "router-kill", "docker", "crash", "partition")
+FAULTS = (*HARMLESS_FAULTS, "router", "router-kill", "docker", "crash", "partition", "full")
 PARTITION_S = 25
+FULL_DISK_S = 25
 RECOVERY_S = 90
 PSQL = "/usr/lib/postgresql/*/bin/psql -h db -U shop -Atq postgres -c"
 WRITER = f"""
 export PGCONNECT_TIMEOUT=5; id=0
 while sleep 0.5; do id=$((id + 1)); {PSQL} "INSERT INTO orders VALUES ($id)" && echo $id; done > /acknowledged
 """
+USE_SMALL_DISK = """
+cd "$1"; mkdir disk; mount -t tmpfs -o size=512m tmpfs disk; cp -a data disk; mkdir disk/srv
+mount --bind disk/data data; mount --bind disk/srv /srv
+"""
+FILL_DISK = "cat /dev/zero > /srv/filler"
+EXPIRE_LEASE = f"cd /srv/weave/{PROJECT}/.weave; flock . rm -f lease"
+"""A step that still runs keeps the lock."""
 KNOCK = 'for ip; do for port in 80 5432; do (nc -w 1 "$ip" $port </dev/null && echo "$ip:$port") & done; done; wait'
 
 
@@ -70,6 +78,19 @@ class Storm:
         self.net, self.docker = operator.hosts.net, operator.hosts.docker
         self.wanted = Wanted()
         self.previous: Wanted | None = None
+
+    def run_on_host(self, host: str, script: str, status: int = 0) -> None:
+        docker = self.docker[host]
+        done = subprocess.run(
+            [*docker.inside(), "sh", "-ec", script, "sh", docker.place], timeout=RECOVERY_S, check=False
+        )
+        assert done.returncode == status
+
+    def use_small_disk(self) -> None:
+        """Move Docker's data and /srv of h2 to one file system, which the fault `full` fills."""
+        self.docker["h2"].stop()
+        self.run_on_host("h2", USE_SMALL_DISK)
+        self.docker["h2"].start()
 
     def write_project(self, wanted: Wanted) -> None:
         labels = {
@@ -147,6 +168,11 @@ class Storm:
             lab.cut(*HOSTS)
             time.sleep(PARTITION_S)
             lab.heal()
+        elif fault == "full":
+            self.run_on_host("h2", FILL_DISK, status=1)
+            with suppress(subprocess.TimeoutExpired):
+                command.wait(FULL_DISK_S)
+            self.run_on_host("h2", "rm /srv/filler")
 
     def deploy(self, arguments: tuple[str, ...], fault: str, delay_s: float) -> int:
         """Run a command, inject the fault some time after its first change of a container, and return its status."""
@@ -172,24 +198,17 @@ class Storm:
 
         self.net.connected(*HOSTS, deadline_s=RECOVERY_S)
         self.net.until(list_running_replacements, lambda rows: not rows, "a replacement does not end", RECOVERY_S)
-        for host in HOSTS:  # as if the lease had expired; a step that still runs keeps the lock
-            subprocess.run(
-                [
-                    "flock",
-                    self.operator.state_directory(host),
-                    "rm",
-                    "-f",
-                    self.operator.state_directory(host) / "lease",
-                ],
-                check=True,
-                timeout=RECOVERY_S,
-            )
+        for host in HOSTS:
+            self.run_on_host(host, EXPIRE_LEASE)
         print(self.operator.run(*arguments))
 
     def step(self, number: int) -> None:
         change, wanted, arguments = self.choose_change(number)
         fault, delay_s = "none" if change == "rollback" else self.rng.choice(FAULTS), self.rng.uniform(0, 6)
-        print(f"=== step {number}: {change} with the fault {fault} after {delay_s:.1f} s, to {wanted}")
+        print(
+            time.strftime("=== %T"),
+            f"step {number}: {change} with the fault {fault} after {delay_s:.1f} s, to {wanted}",
+        )
         keeps_replicas = wanted.replicas >= self.wanted.replicas
         cached_ips = self.resolve("db") | (self.resolve("web") if keeps_replicas else set())
         with send_load(self.docker["h1"], *PATHS, *["cached:web"] * keeps_replicas) as load:
@@ -240,6 +259,7 @@ class Storm:
 def test_random_deployments_with_faults_keep_the_invariants() -> None:
     with operator_with_hosts("storm") as operator:
         storm = Storm(operator, random.Random(SEED))
+        storm.use_small_disk()
         operator.hosts.net.weave("h1", "sites", "proxy", "add", f"{PROJECT}/traefik")
         storm.write_project(storm.wanted)
         operator.run("up")

@@ -242,8 +242,8 @@ class Executor:
             except ServiceFailure as exc:
                 yield str(exc)
                 yield from (self._restore(row) for row in self._plan.restores if row.service == service)
-            except EnvironmentFailure as exc:
-                yield f"{service} was not verified: {exc}"
+            except EnvironmentFailure:
+                yield f"{service} is not verified, because {host} cannot be read"
                 return
 
     def _restore(self, step: Restore) -> str:
