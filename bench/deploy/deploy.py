@@ -6,14 +6,14 @@ Each part is a module with `add_options` and `measure`, and builds its own hosts
 import argparse
 from collections.abc import Sequence
 
-from bench.deploy import holds, images, moves, updates
+from bench.deploy import commands, holds, images, moves, updates
 from bench.framework.harness import need_root, run
 from bench.framework.report import Result
 
 NAME = "deploy"
 GOAL = "an update loses no request, and takes the container's start time + 4 s; only changed layers are sent"
 PUBLISHES_ROWS = True
-PARTS = {"images": images, "updates": updates, "holds": holds, "moves": moves}
+PARTS = {"images": images, "updates": updates, "holds": holds, "moves": moves, "commands": commands}
 
 
 def main(argv: Sequence[str]) -> int:

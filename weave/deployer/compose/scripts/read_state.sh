@@ -53,7 +53,8 @@ runs_check=$1; shift
 output=$(mktemp -d); trap 'rm -r "$output"' EXIT
 weave report > "$output/report" & reporter=$!
 if [ -n "$runs_check" ] && [ -e "$DIRECTORY/.weave/compose.json" ]; then weave check --json > "$output/check" & fi
-read_state "$@"; wait $reporter; wait
+read_state "$@"; wait $reporter
 cd "$output"
 if grep -q '"PendingIPs"' report; then section readiness; readiness; fi  # an older router has no verdict
+wait
 for file in *; do section "$file"; cat "$file"; done
