@@ -78,6 +78,7 @@ class Storm:
         self.net, self.docker = operator.hosts.net, operator.hosts.docker
         self.wanted = Wanted()
         self.previous: Wanted | None = None
+        self.service_ips: set[str] = set()
 
     def run_on_host(self, host: str, script: str, status: int = 0) -> None:
         docker = self.docker[host]
@@ -250,7 +251,9 @@ class Storm:
                 all_ips += ips
         assert len(all_ips) == len(set(all_ips)), "an IP is assigned twice"
         assert cached_ips <= set(all_ips), "a cached IP is gone"
-        assert len(self.resolve("web")) == self.wanted.replicas
+        is_local = "h1" in self.wanted.web_hosts  # a name resolves only to local containers, if there are any
+        assert len(self.resolve("web")) == (self.wanted.scale if is_local else self.wanted.replicas)
+        assert self.resolve(SERVICE_NAME) == self.service_ips, "the service IP has changed"
         assert not self.execute("outsider", "sh", "-c", KNOCK, "sh", *all_ips), "policy admits an outsider"
         acknowledged = set(self.execute("writer", "cat", "/acknowledged").split())
         assert acknowledged <= set(self.execute("writer", "sh", "-c", f"{PSQL} 'SELECT id FROM orders'").split())
@@ -263,6 +266,7 @@ def test_random_deployments_with_faults_keep_the_invariants() -> None:
         operator.hosts.net.weave("h1", "sites", "proxy", "add", f"{PROJECT}/traefik")
         storm.write_project(storm.wanted)
         operator.run("up")
+        storm.service_ips = storm.resolve(SERVICE_NAME)
         storm.execute("writer", "sh", "-c", f"{PSQL} 'CREATE TABLE orders (id int)'")
         storm.docker["h1"].run("exec", "--detach", f"{PROJECT}-writer-1", "sh", "-c", WRITER)
         for number in range(1, STEPS + 1):

@@ -144,22 +144,24 @@ class ServiceLabelController:
             return
         await record_ips(self._store, owned)
         running = await self._runtime_inventory.list_details()
-        workloads = self._update_declarations(running)
+        names_by_workload = self._update_declarations(running)
         for declaration in sorted(self._declarations.values(), key=lambda row: row.container.created_at):
             if self._must_declare(declaration):
                 await self._declare(declaration)
         for name, service in self._state.services().items():
-            if owners := workloads.intersection(service.owners):
+            # A missing endpoint is no evidence: a stopping container loses its endpoint before Docker reports the stop.
+            local_owners = sorted(names_by_workload.keys() & service.owners)
+            if owners := [owner for owner in local_owners if name not in names_by_workload[owner]]:
                 labelled = self._list_running_workloads(name)
-                if unlabelled := [owner for owner in sorted(owners) if owner_key(owner) not in labelled]:
+                if unlabelled := [owner for owner in owners if owner_key(owner) not in labelled]:
                     await self._commands.release(name, unlabelled, is_in_use=bool(labelled))
 
-    def _update_declarations(self, running: Iterable[ContainerDetails]) -> set[str]:
-        """Record the labels of the attached containers; return the workloads that may give up a service."""
+    def _update_declarations(self, running: Iterable[ContainerDetails]) -> dict[str, set[str]]:
+        """Record the labels of the attached containers; return the services that each local workload's labels name."""
         attachments: dict[str, list[ContainerAttachment]] = {}
         for attachment in self._attachments():
             attachments.setdefault(attachment.container, []).append(attachment)
-        workloads = set()
+        names_by_workload: dict[str, set[str]] = {}
         for container in running:
             if container.is_restarting or container.labels.get(ONE_OFF_LABEL) == "True":
                 continue
@@ -168,13 +170,15 @@ class ServiceLabelController:
             subnets = frozenset(address.network for attachment in own for address in attachment.addresses)
             if not container.labels.get(LABEL):
                 if not may_be_init_container(container.labels):  # Compose gives it none of its service's labels
-                    workloads.add(workload)
+                    names_by_workload.setdefault(workload, set())
             elif subnets:
-                workloads.add(workload)  # the label may name another service than before
                 known = self._declarations.get(container.container_id)
                 if known is None or (known.workload, known.subnets) != (workload, subnets):
                     self._declarations[container.container_id] = _Declaration(container, workload, subnets)
-        return workloads
+                names_by_workload.setdefault(workload, set()).add(
+                    self._declarations[container.container_id].service_name
+                )
+        return names_by_workload
 
     def _must_declare(self, declaration: _Declaration) -> bool:
         if not declaration.is_accepted:
