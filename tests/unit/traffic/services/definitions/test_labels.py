@@ -115,6 +115,15 @@ async def test_an_outage_a_one_off_or_an_init_container_ends_nothing(
     assert runtime.ports == [80]
 
 
+async def test_a_stopping_container_without_an_endpoint_ends_nothing(
+    runtime: Runtime, autojump_clock: MockClock
+) -> None:
+    await runtime.start("shop/web", "web 80")
+    runtime.host.services.labels._endpoints = list
+    await runtime.settle()
+    assert runtime.ports == [80]
+
+
 async def test_a_replica_with_the_label_on_another_host_keeps_the_service(
     runtime: Runtime, autojump_clock: MockClock
 ) -> None:
