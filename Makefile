@@ -327,6 +327,7 @@ build/home-lab: tests/home_lab/prepare.sh
 test-install: release  ## install in each way that docs/install.md has, in fresh systems of SUITES (needs root, and 15 minutes)
 	@for suite in $(SUITES); do for way in pip deb; do scripts/fresh.sh $$suite tests/install/$$way.sh || exit 1; done; done
 	@scripts/fresh.sh trixie tests/install/runtimes.sh
+	@scripts/fresh.sh trixie tests/install/methods.sh
 	@scripts/programs.sh image
 	@deploy/image.sh build/weave.tar && tests/install/containers.sh build/weave.tar
 
