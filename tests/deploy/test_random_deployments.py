@@ -174,6 +174,15 @@ class Storm:
             with suppress(subprocess.TimeoutExpired):
                 command.wait(FULL_DISK_S)
             self.run_on_host("h2", "rm /srv/filler")
+            self.start_falsely_listed_containers()
+
+    def start_falsely_listed_containers(self) -> None:
+        """After an exit on a full disk, Docker still lists a container as running. Compose would never start it."""
+        docker = self.docker["h2"]
+        for container in docker.run("ps", "-q").split():
+            if docker.call("inspect", "-f", "{{.State.Status}}", container).stdout == "exited\n":
+                print(f"Docker lists the stopped container {container} as running")
+                docker.run("start", container)
 
     def deploy(self, arguments: tuple[str, ...], fault: str, delay_s: float) -> int:
         """Run a command, inject the fault some time after its first change of a container, and return its status."""
