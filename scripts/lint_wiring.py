@@ -5,7 +5,7 @@ constructor, or subscribe to a hook (`weave.hooks`). A package may assign the da
 
 Also reject import cycles between modules, including imports inside functions and imports for types.
 
-Also keep nicknames and messages out of the fault graph of `weave check`, which relates only codes and subjects.
+Also keep nicknames and messages out of the judge of `weave check`, which decides by codes and subjects.
 """
 
 import ast
@@ -19,10 +19,8 @@ import grimp
 PACKAGES = ("weave/router", "weave/controllers", "weave/traffic", "weave/runtimes", "weave/features", "weave/diagnosis")
 LIBRARY_SETTINGS = frozenset({"shield", "deadline", "check_hostname", "verify_mode"})
 """`trio.CancelScope` and `ssl.SSLContext` are configured by assignment."""
-FAULT_GRAPH = ("weave/diagnosis/judge/fault_table.py", "weave/diagnosis/judge/graph.py")
-TEXT_FIELDS = frozenset(
-    {"host", "other_host", "path_hosts", "nickname", "cause", "remedy", "fix_command", "evidence", "text"}
-)
+JUDGE = Path("weave/diagnosis/judge")
+TEXT_FIELDS = frozenset({"nickname", "display_name", "cause", "remedy", "fix_command", "evidence", "text"})
 
 
 def _data_fields(modules: Iterable[ast.Module]) -> Iterator[str]:
@@ -49,14 +47,23 @@ def findings(package: Mapping[Path, ast.Module]) -> Iterator[str]:
                 )
 
 
-def uses_of_text(path: str, module: ast.Module) -> Iterator[str]:
-    """Yield a message wherever a module reads or writes a nickname or a message, or formats a string."""
-    for node in ast.walk(module):
-        match node:
-            case ast.Attribute(attr=name) | ast.keyword(arg=str(name)) if name in TEXT_FIELDS:
-                yield f"{path}:{node.lineno}: the fault graph uses `{name}`; move this to nodes.py or render.py"
-            case ast.JoinedStr():
-                yield f"{path}:{node.lineno}: the fault graph formats a string; move this to render.py"
+def uses_of_text(path: Path, node: ast.AST) -> Iterator[str]:
+    """Yield a message wherever the judge uses a nickname or a message, or formats a string.
+
+    The judge may pass such a field to the template of a code, as in `codes.X.finding(symptom=loss.cause)`.
+    """
+    children = [*ast.iter_child_nodes(node)]
+    match node:
+        case ast.Call(func=ast.Attribute(attr="finding"), args=args, keywords=fields):
+            children = [*args, *(field.value for field in fields if not isinstance(field.value, ast.Attribute))]
+        case ast.Attribute(attr=name) | ast.keyword(arg=str(name)) if name in TEXT_FIELDS:
+            yield f"{path}:{node.lineno}: the judge uses `{name}`; move this to weave/diagnosis/render/"
+        case ast.Call(func=ast.Name("str"), args=[value]) if ast.unparse(value).endswith("host"):
+            yield f"{path}:{node.lineno}: the judge uses a nickname; move this to weave/diagnosis/render/"
+        case ast.JoinedStr() | ast.Call(func=ast.Attribute(value=ast.Constant(str()), attr="format" | "join")):
+            yield f"{path}:{node.lineno}: the judge formats a string; move this to weave/diagnosis/render/"
+    for child in children:
+        yield from uses_of_text(path, child)
 
 
 def import_cycles(imports: Mapping[str, Iterable[str]]) -> list[str]:
@@ -76,7 +83,8 @@ def main() -> int:
         for directory in directories
         for message in findings({path: ast.parse(path.read_bytes()) for path in sorted(directory.glob("*.py"))})
     ]
-    messages += [message for path in FAULT_GRAPH for message in uses_of_text(path, ast.parse(Path(path).read_bytes()))]
+    judge = sorted(JUDGE.rglob("*.py"))
+    messages += [message for path in judge for message in uses_of_text(path, ast.parse(path.read_bytes()))]
     graph = grimp.build_graph("weave", "store", cache_dir=None)
     messages += import_cycles({module: graph.find_modules_directly_imported_by(module) for module in graph.modules})
     sys.stdout.writelines(f"{message}\n" for message in messages)

@@ -19,6 +19,7 @@ from tests.sim.world import World
 from tests.unit.controllers.presence.snapshots import connected_presence
 from tests.unit.features.notify.observations import crash, endpoint, observe
 from weave.api import codes
+from weave.api.diagnosis import findings
 from weave.api.diagnosis.findings import Finding
 from weave.api.monitoring.notify import ReceiverFormat
 from weave.api.presence import HostState
@@ -69,6 +70,7 @@ class Host(Node):
         )
         self.features[channels.NOTIFY] = {}
         self.site = site
+        self.finding_host = findings.Host(self.name, self.ip)
         self.has_uplink, self.has_crashed_database, self.is_drained, self.has_broken_check = True, False, False, False
         self.faults: list[Finding] = []
         self.checked_at: list[float] = []
@@ -146,14 +148,14 @@ class Host(Node):
         presence = self._presence()
         reachable = [host for host in self.site.hosts if host.name in presence.connected]
         nicknames = {peer: ip for peer, ip in self.core.nicknames().items() if peer not in self.core.removed_peers()}
-        lost = [ip for peer, ip in nicknames.items() if peer not in presence.connected]
+        lost = [findings.Host(peer, ip) for peer, ip in nicknames.items() if peer not in presence.connected]
         return observe(
             nicknames,
             presence,
-            [crash(host.ip) for host in reachable if host.has_crashed_database]
-            + [codes.PEER_UNREACHABLE.finding(self.ip, other_host=ip, peer=ip) for ip in lost]
+            [crash(host.finding_host) for host in reachable if host.has_crashed_database]
+            + [codes.PEER_UNREACHABLE.finding(self.finding_host, other_host=host, peer=host) for host in lost]
             + [fault for host in reachable for fault in host.faults],
-            Endpoints=[endpoint(host.name, host.ip) for host in reachable if not host.has_crashed_database],
+            Endpoints=[endpoint(host.finding_host) for host in reachable if not host.has_crashed_database],
         )
 
     async def _deliver(self, url: ReceiverUrl, body: Body | None) -> None:

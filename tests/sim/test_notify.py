@@ -71,9 +71,9 @@ async def test_a_fault_without_an_event_is_reported_within_two_minutes_beside_an
     site: Site, autojump_clock: MockClock, offset_s: int
 ) -> None:
     last = site.hosts[-1]
-    last.faults.append(codes.STATE_NOT_STORED.finding(last.ip, message="the disk is full"))
+    last.faults.append(codes.STATE_NOT_STORED.finding(last.finding_host, message="the disk is full"))
     assert len(await site.run(MESSAGE_S + offset_s)) == 1
-    last.faults.append(codes.RECONCILE_FAILED.finding(last.ip, message="nft has failed"))
+    last.faults.append(codes.RECONCILE_FAILED.finding(last.finding_host, message="nft has failed"))
     [message] = await site.run(MESSAGE_S)
     assert ["nft has failed" in line for line in message.lines] == [True]
     last.faults.pop()

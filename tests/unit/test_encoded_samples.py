@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1, RECEIVER
+from weave.api.diagnosis.findings import Host
 from weave.controllers.containers.gossip import endpoints
 from weave.controllers.containers.ips.leases import LEASES
 from weave.controllers.containers.records import ATTACHMENTS
@@ -102,7 +104,7 @@ FORMATS: dict[str, Format] = {
     "trace steps": of_rpc(trace.decode_steps, trace.encode_steps),
     "probe results": of_rpc(trace.decode_probe_results, trace.encode_probe_results),
     "host settings": of_rpc(trace.decode_host_settings, trace.encode_host_settings),
-    "findings": of_rpc(partial(trace.decode_findings, host="h1"), trace.encode_findings),
+    "findings": of_rpc(partial(trace.decode_findings, host=HOST1, status=RECEIVER), trace.encode_findings),
     "flows": of_rpc(
         lambda body: (flows.decode_flows(body, "h1"), flows.decode_http_request_counts(body, "h1")),
         lambda reply: flows.encode_flows(reply[0][0], reply[0][2], reply[1]),
@@ -124,6 +126,8 @@ FORMATS: dict[str, Format] = {
 
 def describe(value: object) -> Any:
     """Return a value in the notation of the samples."""
+    if isinstance(value, Host):
+        return repr(value.nickname)
     if is_dataclass(value):
         return {field.name: describe(getattr(value, field.name)) for field in fields(value)}
     if isinstance(value, Mapping):

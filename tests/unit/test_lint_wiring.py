@@ -33,7 +33,16 @@ def test_an_import_cycle_is_named() -> None:
 
 @pytest.mark.parametrize(
     ("expression", "count"),
-    [("cause.peer == symptom.remote", 0), ("a.finding.host", 1), ("replace(a, remedy='')", 1), ("f'{a}'", 1)],
+    [
+        ("cause.finding.host == symptom.finding.other_host", 0),
+        ("codes.X.finding(a.host, symptom=a.cause)", 0),
+        ("codes.X.finding(name=a.cause if 'x' in a.text else '')", 2),
+        ("a.host.nickname", 1),
+        ("str(a.other_host)", 1),
+        ("replace(a, remedy='')", 1),
+        ("f'{a}'", 1),
+        ("', '.join(a)", 1),
+    ],
 )
-def test_the_fault_graph_may_use_no_nickname_and_no_message(expression, count):
-    assert len([*uses_of_text("graph.py", ast.parse(expression))]) == count
+def test_the_judge_may_use_no_nickname_and_no_message(expression, count):
+    assert len([*uses_of_text(Path("graph.py"), ast.parse(expression))]) == count

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from weave.api import codes
-from weave.api.diagnosis.findings import THIS_HOST, Finding
+from weave.api.diagnosis.findings import THIS_HOST, Finding, Host
 from weave.api.members import MAX_FILE_BYTES, MemberList, decode_members
 from weave.controllers.component import Component
 from weave.controllers.links.link_modes import ENCRYPTS_FOR_MEMBERS
@@ -110,4 +110,6 @@ class MemberAdmission:
         plain = [peer for peer in peers if ENCRYPTS_FOR_MEMBERS not in peer.features]
         if len(plain) == len(peers):
             return []
-        return [codes.ROUTER_DOES_NOT_ENCRYPT.finding(peer.nickname, host=peer.nickname) for peer in plain]
+        return [
+            codes.ROUTER_DOES_NOT_ENCRYPT.finding(Host(peer.name, peer.nickname), host=peer.nickname) for peer in plain
+        ]

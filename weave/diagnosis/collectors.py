@@ -12,7 +12,7 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.clock import sleep_until_multiple_of
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, Handler, RpcChannel
@@ -44,7 +44,7 @@ async def list_containers(inventory: RuntimeInventory, *, includes_stopped: bool
     raise EnvironmentFailure("the runtime did not respond")
 
 
-def sample_containers[T](host: str, what: str, containers: Sequence[T]) -> tuple[Sequence[T], list[Finding]]:
+def sample_containers[T](host: Host, what: str, containers: Sequence[T]) -> tuple[Sequence[T], list[Finding]]:
     """Return the containers whose `what` is tested, and a note if there are more."""
     if len(containers) <= MAX_SAMPLE:
         return containers, []
@@ -73,7 +73,7 @@ async def _handle_with_shared_readings(handler: Handler, request: Body) -> Mappi
 class CollectorBatch:
     """The collectors of one check on one host."""
 
-    def __init__(self, nursery: trio.Nursery, running: list[tuple[str, float]], host: str, timeout_s: float) -> None:
+    def __init__(self, nursery: trio.Nursery, running: list[tuple[str, float]], host: Host, timeout_s: float) -> None:
         self.failures: list[Finding] = []
         """A finding for each awaited collector that has returned no facts."""
         self._nursery = nursery
@@ -152,7 +152,7 @@ class CollectorSupervisor:
                 free_readings()
 
     @asynccontextmanager
-    async def open_batch(self, host: str, timeout_s: float) -> AsyncIterator[CollectorBatch]:
+    async def open_batch(self, host: Host, timeout_s: float) -> AsyncIterator[CollectorBatch]:
         """Yield a batch for a check of this host. Collectors that still run at the end of the block are cancelled."""
         await self._started.wait()
         assert self._nursery is not None

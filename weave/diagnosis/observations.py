@@ -5,12 +5,13 @@ judged again on any machine, and the project's tests replay them (`weave.diagnos
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from weave.api.diagnosis.findings import Finding, NameLookup
-from weave.api.diagnosis.subjects import Directory
+from weave.api.diagnosis.findings import NO_HOST, Finding, Host, NameLookup
+from weave.api.diagnosis.subjects import Workloads
 from weave.diagnosis.results import PathCheckResult
 from weave.model.addresses import IPAddress
+from weave.model.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +42,7 @@ class ConnectionObservations:
 
     source: str
     destination: str
-    host: str
+    host: Host
     """The host that ran the check."""
     probed: ProbedPaths = ProbedPaths()
     ipv6_paths: Sequence[PathCheckResult] = ()
@@ -83,10 +84,17 @@ class DependencyObservations:
     """The server is external, or only the client's predecessors have used it."""
     server_ids: frozenset[str] = frozenset()
     """The containers of the server; if none runs, those that the client has used."""
-    proxy_host: str = ""
+    proxy_host: Host = NO_HOST
     """The client's host, if the client is a proxy in which a site fails."""
     is_skipped: bool = False
     """No probe was sent, because the check has probed enough clients of the server."""
+    workloads: Workloads = frozendict()
+    """The workloads of the client and of the server's containers."""
+
+    @property
+    def server_peers(self) -> frozenset[PeerName]:
+        """Return the hosts of the server's containers."""
+        return frozenset(self.workloads[id_].peer for id_ in self.server_ids if id_ in self.workloads)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +110,7 @@ class AddressObservations:
 class IngressProbe:
     """A host's probe of a port that it publishes, or its request for a site to one of its proxies."""
 
-    host: str
+    host: Host
     target: str
     """The host name of the site, or the description of the port."""
     proxy: str = ""
@@ -141,13 +149,15 @@ class SiteObservations:
     """For `weave check HOSTNAME`, the unreachable hosts and the runtimes that do not respond."""
     dependencies: Sequence[DependencyObservations] = ()
     """For `weave check HOSTNAME`, the connections of the backends that fail."""
+    workloads: Workloads = frozendict()
+    """For plain `weave check`, the workloads of the backends."""
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkUsage:
     """What the traffic of the network depends on."""
 
-    idle_hosts: frozenset[str] = frozenset()
+    idle_hosts: frozenset[Host] = frozenset()
     """The hosts that have no container and own no VIP."""
     is_ownerless_vip_in_use: bool = False
     """An egress IP with clients has no owner, or an external IP with backends."""
@@ -161,16 +171,15 @@ class NetworkObservations:
 
     findings: Sequence[Finding]
     """The findings of each host about itself, and the differences between hosts."""
-    checked_hosts: Sequence[str]
+    checked_hosts: Sequence[Host]
     """The first host ran the check."""
-    unresponsive_hosts: Sequence[str] = ()
+    unresponsive_hosts: Sequence[Host] = ()
     summary: str = ""
     addresses: Sequence[AddressObservations] = ()
     usage: NetworkUsage = NetworkUsage()
     sites: Sequence[SiteObservations] = ()
     ingress: Sequence[IngressProbe] = ()
     dependencies: Sequence[DependencyObservations] = ()
-    directory: Directory = field(default_factory=Directory)
 
 
 Observations = ConnectionObservations | NetworkObservations | SiteObservations

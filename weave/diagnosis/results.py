@@ -14,7 +14,7 @@ from weave.api.diagnosis.check import (
     build_verdict,
     finding_to_json,
 )
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.api.diagnosis.severity import OK, deciding_rule, is_broken, severity_of
 from weave.api.diagnosis.trace import DIRECTIONS, TraceReport, step_to_json
 from weave.diagnosis.trace.endpoints import TraceEndpoint
@@ -104,8 +104,7 @@ class ProbeResult:
 class OneWayTrace:
     """The steps of the forward or the return path, as checked by the host at the start of that path."""
 
-    peer: str
-    host: str
+    host: Host
     steps: Sequence[Finding] = ()
 
 
@@ -122,7 +121,7 @@ class TwoWayTrace:
         return (step for direction in self.directions for step in direction.steps)
 
     @property
-    def hosts(self) -> frozenset[str]:
+    def hosts(self) -> frozenset[Host]:
         """Return the hosts that have traced a direction."""
         return frozenset(direction.host for direction in self.directions)
 
@@ -149,9 +148,9 @@ class CheckResult:
     """The result of `weave check`."""
 
     findings: Sequence[Finding]
-    checked_hosts: Sequence[str]
+    checked_hosts: Sequence[Host]
     summary: str = ""
-    unresponsive_hosts: Sequence[str] = ()
+    unresponsive_hosts: Sequence[Host] = ()
     path_results: Sequence[PathCheckResult] = ()
     has_failed_path: bool = False
     """A probed path fails, and `summary` says which."""
@@ -168,7 +167,11 @@ def trace_to_json(trace: TwoWayTrace) -> TraceReport:
         "From": trace.source.to_json(),
         "To": trace.destination.to_json(),
         DIRECTIONS: [
-            {"Peer": direction.peer, "NickName": direction.host, "Steps": [*map(step_to_json, direction.steps)]}
+            {
+                "Peer": direction.host.peer,
+                "NickName": direction.host.nickname,
+                "Steps": [*map(step_to_json, direction.steps)],
+            }
             for direction in trace.directions
         ],
     }
@@ -180,8 +183,8 @@ def check_result_to_json(result: CheckResult) -> CheckReport:
     return {
         "Verdict": _verdict_to_json(result, findings),
         "Findings": findings,
-        "Hosts": list(result.checked_hosts),
-        "Silent": list(result.unresponsive_hosts),
+        "Hosts": [host.nickname for host in result.checked_hosts],
+        "Silent": [host.nickname for host in result.unresponsive_hosts],
         "Summary": result.summary,
         "Paths": [*map(_path_to_json, result.path_results)],
     }
@@ -210,7 +213,7 @@ def _is_starting(finding: Finding) -> bool:
 
 
 def _verdict_to_json(result: CheckResult, findings: Sequence[FindingReport]) -> VerdictReport:
-    verdict = build_verdict(findings, result.unresponsive_hosts, result.summary)
+    verdict = build_verdict(findings, [*map(str, result.unresponsive_hosts)], result.summary)
     if verdict["State"] != OK and result.path_results:
         is_failure = result.has_failed_path and result.errors
         verdict["Text"] = result.summary if is_failure else f"{result.summary}; {verdict['Text']}"

@@ -16,7 +16,7 @@ from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.diagnosis.check import CheckReport, pluralise
 from weave.api.diagnosis.findings import UNCLASSIFIED, Finding
 from weave.api.diagnosis.quotes import Quotes
-from weave.api.diagnosis.subjects import Evaluation, build_directory
+from weave.api.diagnosis.subjects import Evaluation
 from weave.api.diagnosis.trace import TraceReport
 from weave.api.monitoring.samples import Sample, SampleKind
 from weave.api.report import Report
@@ -311,9 +311,10 @@ class DiagnosisService:
             servers = self._router.components.virtual_servers()
             site = await observe_proxy_vips(self._cached_status(), self._address_checker, servers, name)
         summary = f"{name}: {pluralise(sum(probe.is_served for probe in ingress), 'request')} answered"
+        status = self._cached_status()
         symptoms = [
             *(probe.fault for probe in ingress if probe.fault),
-            *backend_findings(name, list_backends_by_site(self._cached_status()).get(name, ())),
+            *backend_findings(name, list_backends_by_site(status).get(name, ()), status.find_host),
         ]
         dependencies = await self._dependency_checker.observe(symptoms, started_at)
         return replace(site, ingress=ingress, summary=summary, unknown_hosts=unknown_hosts, dependencies=dependencies)
@@ -353,9 +354,6 @@ class DiagnosisService:
 
     async def _observe_network_and_sites(self) -> NetworkObservations:
         started_at = trio.current_time()
-        report = self._cached_status().raw_report
-        assert report is not None, "`parse_status` keeps the report"
-        directory = build_directory(report)
         sites: list[SiteObservations] = []
         visits = Visits()
 
@@ -375,7 +373,7 @@ class DiagnosisService:
             *network.findings,
         ]
         dependencies = await self._dependency_checker.observe(symptoms, started_at)
-        return replace(network, sites=sites, ingress=visits.probes, dependencies=dependencies, directory=directory)
+        return replace(network, sites=sites, ingress=visits.probes, dependencies=dependencies)
 
     async def _handle_check_request(self, request: Body) -> Mapping[str, Plain]:
         operation = str(request.get("o"))

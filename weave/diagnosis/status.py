@@ -1,6 +1,6 @@
 """`RouterStatus`: the parts of a router's report that the diagnosis evaluates, parsed once. No I/O.
 
-Each nickname is unique (`weave.api.nicknames`), so it identifies a host.
+Each nickname is unique (`weave.api.nicknames`), so `find_host` identifies the host of a row that has no peer name.
 The IPs of endpoints and DNS records stay strings, because parsing thousands of IPs is slow.
 """
 
@@ -8,7 +8,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from weave.api.diagnosis.check import parse_finding
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import NO_HOST, Finding, Host
+from weave.api.diagnosis.subjects import Workloads, list_workloads
 from weave.api.monitoring.workloads import compose_workload_of
 from weave.api.nicknames import list_configured_nicknames, list_unique_nicknames
 from weave.api.presence import HostState, state_of
@@ -43,6 +44,11 @@ class Peer:
     local_ip_seen_by_peer: IPAddress | None
     """This host's IP in its mesh connection with the peer, as the peer sees it."""
     state: HostState = HostState.UP
+
+    @property
+    def host(self) -> Host:
+        """Return the peer's host."""
+        return Host(self.name, self.nickname)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +85,11 @@ class PeerLink:
     """None if the link is not measured, as for plain VXLAN."""
 
     @property
+    def host(self) -> Host:
+        """Return the host at the other end."""
+        return Host(PeerName(self.peer), self.nickname)
+
+    @property
     def is_tunnel_up(self) -> bool:
         """Return whether the link's tunnel carries packets, as far as the router knows."""
         has_replies = self.rtt_ms is not None and LinkCondition.SLEEVE_UNANSWERED not in self.condition_codes
@@ -97,6 +108,11 @@ class Endpoint:
     nickname: str
     is_local: bool
     labels: Mapping[str, str]
+
+    @property
+    def host(self) -> Host:
+        """Return the host that has the interface."""
+        return Host(PeerName(self.peer), self.nickname or self.peer)
 
     @property
     def is_host(self) -> bool:
@@ -181,6 +197,11 @@ class RangeOwner:
     ip_count: int
     is_reachable: bool
 
+    @property
+    def host(self) -> Host:
+        """Return the peer's host."""
+        return Host(PeerName(self.peer), self.display_name)
+
 
 @dataclass(frozen=True, slots=True)
 class RingEntry:
@@ -262,13 +283,29 @@ class RouterStatus:
     bgp_routes: Collection[str] = ()
     """The prefixes that this host advertises to any BGP peer."""
     sibling_subnets: Siblings = field(default_factory=dict)
+    workloads: Workloads = field(default_factory=dict)
     raw_report: Report | None = None
     """The unparsed report, for the lookups of services, clusters and names that other commands share."""
+
+    @property
+    def host(self) -> Host:
+        """Return the router's own host."""
+        return Host(PeerName(self.peer_name), self.nickname)
 
     @property
     def dns_records(self) -> Sequence[DnsRecord]:
         """Return the records of weave DNS; there are none if DNS is disabled."""
         return () if self.dns is None else self.dns.records
+
+    def find_host(self, nickname: str, peer: str = "") -> Host:
+        """Return the host with a peer name, or else with a nickname. Another router may use another unique nickname."""
+        if not (nickname or peer):
+            return NO_HOST
+        owners = (owner for ipam in self.ipam_statuses for owner in ipam.owners)
+        for host in (self.host, *(row.host for row in self.peers), *(owner.host for owner in owners)):
+            if host.peer == peer or (not peer and host.nickname == nickname):
+                return host
+        return Host(PeerName(peer or nickname), nickname)
 
     def is_reachable(self, peer_name: str) -> bool:
         """Return whether the mesh has a path to a peer's router."""
@@ -311,6 +348,7 @@ def parse_status(report: Report) -> RouterStatus:
             ip_network(subnet): tuple(map(ip_network, others))
             for subnet, others in report.get("SiblingSubnets", {}).items()
         },
+        workloads=list_workloads(report),
         raw_report=report,
     )
 

@@ -113,7 +113,7 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
         "Host": report["Router"]["NickName"],
         "Version": report["Version"],
         "Domain": "" if report["DNS"] is None else report["DNS"]["Domain"].rstrip("."),
-        "Unreachable": unreachable_hosts(parse_status({**report, "Endpoints": [], "DNS": None})),
+        "Unreachable": [*map(str, unreachable_hosts(parse_status({**report, "Endpoints": [], "DNS": None})))],
         "WithoutRouter": [
             nicknames[peer["Name"]]
             for peer in report["Router"]["Peers"]

@@ -7,9 +7,11 @@ from weave.api.diagnosis.findings import Finding
 from weave.api.diagnosis.trace import render_trace, step_to_json
 from weave.diagnosis.ingress.messages import decode_ingress_probes, decode_scope, encode_ingress_probes, encode_scope
 from weave.diagnosis.observations import IngressProbe
+from weave.diagnosis.status import Bridge, RouterStatus
 from weave.diagnosis.trace.messages import TRACE_REQUEST, TraceRequest, decode_steps, encode_steps
 from weave.wire import WireError, expect_map, pack, unpack
 
+_STATUS = RouterStatus("7a:9f:eb:b6:0c:6e", "h1", Bridge("weave"), 6783)
 _EMPTY_END = {"Word": "", "Address": "", "ContainerID": "", "Interface": "", "MAC": "", "Peer": "", "NickName": ""}
 
 
@@ -25,7 +27,8 @@ def target(data: bytes) -> None:
         scope = decode_scope(body)
         assert decode_scope(encode_scope(scope)) == scope
     with suppress(WireError):
-        decode_ingress_probes(encode_ingress_probes(decode_ingress_probes(body, "h1")), "h1")
+        probes = decode_ingress_probes(body, _STATUS.host, _STATUS)
+        decode_ingress_probes(encode_ingress_probes(probes), _STATUS.host, _STATUS)
     with suppress(WireError):
         steps = decode_steps(body)
         assert decode_steps(dict(encode_steps(steps))) == steps
@@ -42,7 +45,11 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
-    pack(encode_ingress_probes([IngressProbe("h1", "a.test", "e/t", Finding("site-not-routed", "sites", "no route"))])),
+    pack(
+        encode_ingress_probes(
+            [IngressProbe(_STATUS.host, "a.test", "e/t", Finding("site-not-routed", "sites", "no route"))]
+        )
+    ),
     pack(TRACE_REQUEST.to_map(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))),
     pack(TRACE_REQUEST.to_map(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
     pack(

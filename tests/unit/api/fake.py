@@ -15,6 +15,7 @@ import trio
 
 from tests.programs import PROJECT
 from tests.unit.diagnosis.builders import check_report, finding, step
+from tests.unit.diagnosis.hosts import HOST1, ME, YOU, host_of
 from tests.unit.features.notify.router import FakeNotifyLoader
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
@@ -56,8 +57,6 @@ from weave.model.addresses import IPAddress, IPInterface, IPNetwork
 from weave.router.routes import all_operations
 from weave.runtimes.docker.replacement.state import Replacement, Request
 
-ME = "7a:9f:eb:b6:0c:6e"
-YOU = "7e:01:02:03:04:05"
 EXPOSE = "weave:expose"
 FEATURE_ROUTES = {
     path.parent.name: import_module(".".join(path.relative_to(PROJECT).with_suffix("").parts)).api_operations
@@ -655,10 +654,12 @@ class FakeControl:
         findings = [] if state == "ok" else [broken]
         result = check_report(findings, hosts=["h1", "h2"], unresponsive=[], summary="2 hosts", paths=paths)
         if record and source and destination:
-            observed = ConnectionObservations(source, destination, "h1", findings=findings)
+            observed = ConnectionObservations(source, destination, HOST1, findings=findings)
             result["Observations"] = observations_to_json(observed)
         elif record:
-            result["Observations"] = observations_to_json(NetworkObservations(findings, result["Hosts"]))
+            result["Observations"] = observations_to_json(
+                NetworkObservations(findings, [*map(host_of, result["Hosts"])])
+            )
         return result
 
     async def quote_containers(self, container_ids: Sequence[str], age_s: float) -> Quotes:
@@ -669,7 +670,7 @@ class FakeControl:
             raise LocalError("there is nothing to accept")
 
     async def check_site(self, name: str, *, record: bool = False) -> CheckReport:
-        request = IngressProbe("h1", name, "e/t", self.site_fault)
+        request = IngressProbe(HOST1, name, "e/t", self.site_fault)
         return build_report(SiteObservations(name, (), ingress=[request]), record=record)
 
     async def collect_from_all_hosts(self) -> Mapping[str, Mapping[str, str]]:

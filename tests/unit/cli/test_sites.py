@@ -2,6 +2,7 @@
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api import codes
 
 
@@ -53,7 +54,7 @@ def test_check_fails_for_a_stopped_site(router: FakeControl, run: Run) -> None:
 
 def test_check_fails_if_the_proxy_has_no_route(router: FakeControl, run: Run) -> None:
     add_site(router, "up", "c2")
-    router.site_fault = codes.SITE_NOT_ROUTED.finding("h1", proxy="t", url="http://a.example.com/", status=404)
+    router.site_fault = codes.SITE_NOT_ROUTED.finding(HOST1, proxy="t", url="http://a.example.com/", status=404)
     result = run("check", "a.example.com")
     assert (result.exit_code, "has no route" in result.output) == (1, True)
 

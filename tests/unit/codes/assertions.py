@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api.diagnosis.check import CheckReport
 from weave.api.diagnosis.findings import Finding, Severity
 from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING
@@ -41,7 +42,7 @@ def case(code: str, verdict: Verdict, *inputs: object) -> Any:
 
 def assert_replayed(code: str, verdict: Verdict, findings: Iterable[Finding]) -> None:
     """Record the findings of a router's component, and judge the recording."""
-    observations = NetworkObservations([replace(finding, host="h1") for finding in findings], ["h1"])
+    observations = NetworkObservations([replace(finding, host=HOST1) for finding in findings], [HOST1])
     assert_checked(code, verdict, build_report(observations, record=True))
 
 

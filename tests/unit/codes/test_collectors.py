@@ -7,6 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.codes.simulated_hosts import Change, c2, everywhere, h1, h2, listener, run_check
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api import codes
 from weave.api.diagnosis.check import CheckReport, finding_to_json
 from weave.api.report import Report
@@ -81,7 +82,7 @@ def test_a_collector_that_cannot_be_cancelled_delays_no_check_and_is_not_started
             await trio.sleep(1000)
 
     async def check() -> str:
-        async with supervisor.open_batch("h1", 5) as batch:
+        async with supervisor.open_batch(HOST1, 5) as batch:
             assert await batch.start("the disk", block, "unknown")() == "unknown"
         [failure] = batch.failures
         return failure.cause

@@ -210,8 +210,8 @@ async def test_problems_that_the_kubernetes_agent_reports(code: str, verdict: Se
 
 def member_findings(path: Path, *features: str) -> Iterable[Finding]:
     peers = [
-        SimpleNamespace(nickname="h1", features=(MEMBERS_ONLY, ENCRYPTS_FOR_MEMBERS)),
-        SimpleNamespace(nickname="h2", features=features),
+        SimpleNamespace(name="p1", nickname="h1", features=(MEMBERS_ONLY, ENCRYPTS_FOR_MEMBERS)),
+        SimpleNamespace(name="p2", nickname="h2", features=features),
     ]
     linked: Any = SimpleNamespace(set_members=Hook(), peers=lambda: peers)
     admission = MemberAdmission(

@@ -23,10 +23,12 @@ from tests.unit.codes.simulated_hosts import (
     run_evaluation,
 )
 from tests.unit.codes.test_ingress import NAME, NOT_FOUND, PAGE, TO_LOGIN, proxy
+from tests.unit.diagnosis.hosts import HOST1, HOST2
 from weave.api import codes
 from weave.api.diagnosis.check import CheckReport
 from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier, Severity, Subject
 from weave.api.diagnosis.severity import BROKEN, WARNING
+from weave.api.diagnosis.subjects import subject_of
 from weave.api.report import Report
 from weave.api.text.check import render_check
 from weave.controllers.component import CheckInputs, Component
@@ -84,7 +86,7 @@ def flows(*rows: dict[str, Any]) -> Change:
 
 
 def crash(*qualifiers: Qualifier) -> Finding:
-    finding = codes.CONTAINER_NOT_RUNNING.finding("h2", container="blog-web-1", status="Restarting (1)")
+    finding = codes.CONTAINER_NOT_RUNNING.finding(HOST2, container="blog-web-1", status="Restarting (1)")
     container = ContainerRef("c2", "blog-web-1", "blog/web")
     return replace(finding, container=container, qualifiers=frozenset(qualifiers or {Qualifier.RESTARTING}))
 
@@ -223,7 +225,7 @@ def test_a_denial_does_not_explain_a_restart_if_connections_work(rows: Sequence[
 def test_a_site_whose_container_is_stopped_is_broken(crashes: list[Finding], first: str) -> None:
     outage = codes.SITE_DOWN.finding(name="a.example.com", states="blog-web-1 is stopped").qualified(Qualifier.STOPPED)
     findings = [replace(outage, container=ContainerRef("c2", "blog-web-1")), *crashes]
-    row, *_ = build_report(NetworkObservations(findings, ["h1"]))["Findings"]
+    row, *_ = build_report(NetworkObservations(findings, [HOST1]))["Findings"]
     assert (row["Code"], row["State"]) == (first, BROKEN)
 
 
@@ -267,7 +269,7 @@ def test_a_stopped_server_of_the_proxy_explains_a_failure_in_the_proxy() -> None
 
 def test_a_dead_resolver_explains_the_failure_of_its_client() -> None:
     fields = {"container": "web", "name": "external names", "upstream": "192.168.1.20", "failure": "timed out"}
-    dead = codes.DNS_DOCKER_UPSTREAM_FAILED.finding("h2", **fields).qualified(Qualifier.UNCONFIRMED)
+    dead = codes.DNS_DOCKER_UPSTREAM_FAILED.finding(HOST2, **fields).qualified(Qualifier.UNCONFIRMED)
     first, second = check(FAILING, reported(dead.affecting("c2")))["Findings"]
     assert (first["Code"], first["State"], second["ExplainedBy"]) == (dead.code, BROKEN, dead.code)
     assert check(FAILING, reported(dead.affecting("c7")))["Findings"][0]["Code"] == "site-application-error"
@@ -330,7 +332,7 @@ def test_a_container_that_has_ended_is_broken_only_if_a_client_runs(rows: list, 
 
 
 def test_a_missing_middleware_explains_only_the_site_of_its_container() -> None:
-    missing = codes.SITE_REFERENCE_MISSING.finding("h2", name="router", container="web", reference="middleware sso")
+    missing = codes.SITE_REFERENCE_MISSING.finding(HOST2, name="router", container="web", reference="middleware sso")
     for container_id, expected in (("c2", missing.code), ("c7", "site-not-routed")):
         first, *_ = check(proxy({80: NOT_FOUND}), reported(missing.affecting(container_id)))["Findings"]
         assert (first["Code"], first["State"]) == (expected, BROKEN)
@@ -338,7 +340,7 @@ def test_a_missing_middleware_explains_only_the_site_of_its_container() -> None:
 
 def test_a_round_of_notifications_visits_the_sites_and_names_the_stopped_server() -> None:
     changes = FAILING, flows(flow(CACHE)), CACHE_IS_STOPPED, everywhere(edit_report=label_containers)
-    assert [(error.subject, error.code, error.explained_by) for error in run_evaluation(*changes).errors] == [
+    assert [(subject_of(error), error.code, error.explained_by) for error in run_evaluation(*changes).errors] == [
         (Subject.of_workload(H2.peer, "blog/cache"), "container-not-running", ""),
         (Subject.of_workload(H2.peer, "blog/web"), "site-application-error", "container-not-running"),
     ]

@@ -23,6 +23,7 @@ from tests.unit.codes.simulated_hosts import (
     run_check,
     service,
 )
+from tests.unit.diagnosis.hosts import HOST1, HOST2, RECEIVER
 from tests.unit.diagnosis.test_runtime_bridges import ON_BRIDGE, VIA_BRIDGE
 from weave.api import codes
 from weave.api.diagnosis.check import CheckReport, HopKind
@@ -352,13 +353,13 @@ def test_a_named_port_is_expected_to_be_open(code: str, verdict: Severity, chang
 @pytest.mark.parametrize(("other_proxy", "count"), [("e/internal", 0), ("e/external", 1)])
 def test_entry_points_may_select_another_proxy_but_not_another_replica(other_proxy: str, count: int) -> None:
     fault = codes.SITE_NOT_ROUTED.finding(proxy="c1", url=NAME, status=404)
-    probes = [IngressProbe("h1", NAME, "e/external", fault, is_optional=True), IngressProbe("h2", NAME, other_proxy)]
+    probes = [IngressProbe(HOST1, NAME, "e/external", fault, is_optional=True), IngressProbe(HOST2, NAME, other_proxy)]
     assert len(ingress_findings(probes, {})) == count
 
 
 def test_a_response_that_is_too_large_keeps_its_faults() -> None:
-    failed = IngressProbe("h2", NAME, fault=codes.SITE_PROXY_CLOSED.finding("h2", proxy="c1"))
-    response = encode_ingress_probes([*[IngressProbe("h2", "a" * 250)] * 1000, failed])
-    first, *_, last = decode_ingress_probes(response, "h2")
+    failed = IngressProbe(HOST2, NAME, fault=codes.SITE_PROXY_CLOSED.finding(HOST2, proxy="c1"))
+    response = encode_ingress_probes([*[IngressProbe(HOST2, "a" * 250)] * 1000, failed])
+    first, *_, last = decode_ingress_probes(response, HOST2, RECEIVER)
     assert (first, last.fault and last.fault.code) == (failed, "host-not-checked")
     assert len(pack(response)) < MAX_BYTES

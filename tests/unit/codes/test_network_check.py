@@ -30,6 +30,7 @@ from tests.unit.codes.simulated_hosts import (
 )
 from tests.unit.diagnosis import test_mesh
 from tests.unit.diagnosis.host_facts import conntrack, dropping
+from tests.unit.diagnosis.hosts import HOST2
 from weave.api.diagnosis.findings import Severity
 from weave.api.diagnosis.severity import BROKEN, OK, WARNING
 from weave.api.diagnosis.virtual_servers import VirtualServer
@@ -103,7 +104,7 @@ def upstream_dns(**response: Any) -> Change:
 
 
 def arp_replies_of_h2(*macs: str, proxies: tuple[str, ...] = ()) -> Change:
-    return h1(arp_scan={"h2": ArpReplies(ip_address(H2.underlay_ip), macs, proxies)})
+    return h1(arp_scan={HOST2: ArpReplies(ip_address(H2.underlay_ip), macs, proxies)})
 
 
 def npc_status(source: dict[str, object] | None = None, **status: object) -> Change:

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.codes.simulated_hosts import Change, c1, everywhere, h1, h2, run_check
 from tests.unit.diagnosis import test_mesh
+from tests.unit.diagnosis.hosts import HOST1, HOST2, host_of
 from weave.api import codes
 from weave.api.diagnosis.check import finding_to_json
 from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
@@ -19,24 +20,24 @@ from weave.diagnosis.status import parse_status
 from weave.model.addresses import ip_address
 
 TIMEOUTS = [
-    codes.ADDRESS_TIMED_OUT.finding(host, target=target, deadline_s=16, sender="lan", address=target)
+    codes.ADDRESS_TIMED_OUT.finding(host_of(host), target=target, deadline_s=16, sender="lan", address=target)
     for host, target in (("h1", "10.0.0.50"), ("h1", "10.0.0.51"), ("h2", "10.0.0.52"))
 ]
 
 
 def print_lines(*findings: Finding) -> list[str]:
-    return render_check(build_report(NetworkObservations(findings, ["h1", "h2"], summary="2 hosts"))).splitlines()
+    return render_check(build_report(NetworkObservations(findings, [HOST1, HOST2], summary="2 hosts"))).splitlines()
 
 
 def test_the_first_line_is_a_risk_and_not_a_count_or_a_skipped_test() -> None:
-    first, _, last = print_lines(TIMEOUTS[0], codes.HOST_DRAINED.finding("h2"))
+    first, _, last = print_lines(TIMEOUTS[0], codes.HOST_DRAINED.finding(HOST2))
     assert first.startswith("? ")
     assert "on h2: the host is drained" in first
     assert (last, print_lines()) == ("summary: 2 hosts", ["ok: 2 hosts"])
 
 
 def test_the_timeouts_of_slow_hosts_make_one_line() -> None:
-    line, _ = print_lines(*TIMEOUTS, codes.NPC_TIMED_OUT.finding("h2"))
+    line, _ = print_lines(*TIMEOUTS, codes.NPC_TIMED_OUT.finding(HOST2))
     assert "(3 more tests timed out on h1, h2)" in line
 
 
@@ -68,13 +69,13 @@ def test_a_connection_check_omits_the_other_connections_of_the_client(port: int,
 
 
 def test_each_line_ends_with_its_code() -> None:
-    assert print_lines(codes.HOST_DRAINED.finding("h2"))[0].endswith(" [host-drained]")
+    assert print_lines(codes.HOST_DRAINED.finding(HOST2))[0].endswith(" [host-drained]")
 
 
 @pytest.mark.parametrize("loss", [codes.PEER_UNREACHABLE, codes.MESH_ISOLATED])
 def test_a_lost_host_is_not_also_called_connected(loss: FindingType) -> None:
-    findings = [kind.finding("h1", other_host="h2", peer="h2", port=6783) for kind in (loss, codes.PEER_TUNNEL_ONLY)]
-    lines = print_lines(*findings, codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2"))
+    findings = [kind.finding(HOST1, other_host=HOST2, peer="h2", port=6783) for kind in (loss, codes.PEER_TUNNEL_ONLY)]
+    lines = print_lines(*findings, codes.ROUTER_UNRESPONSIVE.finding(HOST2, other_host=HOST1, host="h2"))
     assert [line.split()[-1] for line in lines] == [f"[{loss.code}]"]
 
 
@@ -85,8 +86,10 @@ def test_a_host_that_loses_all_peers_during_a_check_calls_none_of_them_connected
     for peer in report["Router"]["Peers"]:
         if peer["NickName"] != "h1":
             peer.update(Reachable=False, State=state)
-    unanswered = [codes.ROUTER_UNRESPONSIVE.finding(host, other_host="h1", host=host) for host in ("h2", "h3")]
-    text = "\n".join(print_lines(*mesh_findings(parse_status(report)), *unanswered))
+    status = parse_status(report)
+    silent = map(status.find_host, ("h2", "h3"))
+    unanswered = [codes.ROUTER_UNRESPONSIVE.finding(host, other_host=status.host, host=host) for host in silent]
+    text = "\n".join(print_lines(*mesh_findings(status), *unanswered))
     assert "cannot reach any peer (h2, h3)" in text
     assert "[router-unresponsive]" not in text
     assert "[peer-tunnel-only]" not in text

@@ -21,6 +21,7 @@ from tests.unit.codes.simulated_hosts import (
 from tests.unit.codes.test_ingress import NOT_FORWARDED, ports
 from weave.api.diagnosis.check import CheckReport, HopKind
 from weave.api.diagnosis.findings import Scope, Subject
+from weave.api.diagnosis.subjects import subject_of
 from weave.api.errors import NotFound
 from weave.diagnosis.facts import DiskFacts
 from weave.model.names import disambiguate_nicknames
@@ -69,7 +70,7 @@ def test_a_shared_nickname_changes_no_finding(command: str, changes: Sequence[Ch
 
 def test_each_host_gets_its_own_incident() -> None:
     full = everywhere(read_disk_facts=DiskFacts("/var/lib/weave", 0, False))
-    subjects = {error.subject for error in run_evaluation(full, SHARED).errors}
+    subjects = {subject_of(error) for error in run_evaluation(full, SHARED).errors}
     assert subjects == {Subject(Scope.HOST, H1.peer), Subject(Scope.HOST, H2.peer)}
 
 

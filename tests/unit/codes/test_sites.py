@@ -18,6 +18,7 @@ from tests.unit.codes.simulated_hosts import (
     npc,
     run_check,
 )
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api import codes
 from weave.api.diagnosis.check import CheckReport, finding_to_json
 from weave.api.diagnosis.findings import Severity
@@ -92,8 +93,8 @@ def test_a_site_beyond_the_time_limit_gets_a_warning(monkeypatch: pytest.MonkeyP
 
 def test_a_missing_proxy_is_reported_once_for_all_sites() -> None:
     sites = [SiteObservations(NAME, [codes.SITE_WITHOUT_PROXY.finding(name=NAME)])]
-    missing = codes.SITE_PROXY_MISSING.finding("h1", workload="edge/traefik")
-    [finding] = judge(NetworkObservations([missing], ["h1"], sites=sites)).findings
+    missing = codes.SITE_PROXY_MISSING.finding(HOST1, workload="edge/traefik")
+    [finding] = judge(NetworkObservations([missing], [HOST1], sites=sites)).findings
     assert (finding.text, finding.sites) == (missing.text, {NAME})
 
 
@@ -107,6 +108,6 @@ def test_a_missing_proxy_names_no_host() -> None:
 
 @pytest.mark.parametrize(("readings", "verdict"), [(1, OK), (2, WARNING)], ids=["stopping", "isolated"])
 def test_a_container_without_a_network_may_only_be_stopping(readings: int, verdict: Severity) -> None:
-    results = iter([[codes.SITE_NO_SHARED_NETWORK.finding("h1", container="c1")]] * readings)
+    results = iter([[codes.SITE_NO_SHARED_NETWORK.finding(HOST1, container="c1")]] * readings)
     sites = Component(name="sites", check=CheckInputs(findings=lambda: next(results, [])))
     assert check(h1(component=sites))["Verdict"]["State"] == verdict

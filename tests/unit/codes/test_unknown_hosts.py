@@ -7,6 +7,7 @@ import pytest
 from tests.unit.codes.assertions import assert_checked
 from tests.unit.codes.simulated_hosts import H2, c1, everywhere, h1, h2, listener, npc, run_check, service
 from tests.unit.diagnosis import test_mesh
+from tests.unit.diagnosis.hosts import host_of
 from weave.api import codes
 from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, Qualifier
 from weave.api.diagnosis.ignored_labels import ignored_label_finding
@@ -19,9 +20,9 @@ from weave.diagnosis.judge.verdict import judge
 from weave.diagnosis.observations import NetworkObservations, SiteObservations
 from weave.model.connection_failures import ConnectionFailure, FailureCode
 
-PROXY_MISSING = codes.SITE_PROXY_MISSING.finding("h1", workload="shop/traefik")
-VPS_UNREACHABLE = codes.RANGE_OWNER_UNREACHABLE.finding("h1", other_host="vps", peer="vps", ips=9)
-DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("vps")
+PROXY_MISSING = codes.SITE_PROXY_MISSING.finding(host_of("h1"), workload="shop/traefik")
+VPS_UNREACHABLE = codes.RANGE_OWNER_UNREACHABLE.finding(host_of("h1"), other_host=host_of("vps"), peer="vps", ips=9)
+DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding(host_of("vps"))
 
 
 @pytest.mark.parametrize(
@@ -29,7 +30,7 @@ DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("vps")
 )
 @pytest.mark.parametrize("cause", [VPS_UNREACHABLE.qualified(Qualifier.UNUSED), DOCKER_STOPPED])
 def test_an_unknown_host_comes_first_and_keeps_its_proxy(cause: Finding, missing: Finding, severity: str) -> None:
-    first, second = judge(NetworkObservations([missing, cause], ["h1"])).findings
+    first, second = judge(NetworkObservations([missing, cause], [host_of("h1")])).findings
     assert (first.code, severity_of(first)) == (cause.code, severity)
     assert second.remedy == "the containers of vps are unknown; restore vps first, and check again"
     assert second.explained_by == cause.code

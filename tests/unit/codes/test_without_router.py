@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.api import fake
 from tests.unit.codes.assertions import assert_checked, case
 from tests.unit.codes.simulated_hosts import run_check
 from tests.unit.diagnosis.host_facts import FINE
@@ -105,7 +106,8 @@ def test_the_check_of_a_site_reports_its_containers(
     )
     monkeypatch.setattr(site_check, "request_path_diagnosis", lambda *_, **__: run_check("c1 c2 80"))
     router = SimpleNamespace(
-        request_json=lambda *_, **__: build_report(SiteObservations("a.example.com", ()), record=True)
+        report=fake.report,
+        request_json=lambda *_, **__: build_report(SiteObservations("a.example.com", ()), record=True),
     )
     monkeypatch.setattr(site_check, "router_client", lambda: router)
     assert_checked(code, verdict, build_report(site_check.observe_site("a.example.com"), record=True))

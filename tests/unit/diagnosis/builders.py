@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from tests.unit.diagnosis.hosts import host_of
 from weave.api.diagnosis.check import CheckReport, PathCheckReport
 from weave.api.diagnosis.findings import UNCLASSIFIED, Finding, Severity
 from weave.api.diagnosis.severity import as_reported
@@ -21,7 +22,9 @@ def finding(
     safe: bool = False,
     code: str = UNCLASSIFIED,
 ) -> Finding:
-    return as_reported(Finding(code, category, cause, remedy, command, seen, host, other, safe), severity)
+    return as_reported(
+        Finding(code, category, cause, remedy, command, seen, host_of(host), host_of(other), safe), severity
+    )
 
 
 def step(category: str, severity: Severity, *texts: str, seen: str = "", code: str = UNCLASSIFIED) -> Finding:
@@ -37,4 +40,7 @@ def check_report(
     summary: str = "",
     paths: Sequence[PathCheckReport] = (),
 ) -> CheckReport:
-    return {**check_result_to_json(CheckResult(findings, hosts, summary, unresponsive)), "Paths": list(paths)}
+    return {
+        **check_result_to_json(CheckResult(findings, [*map(host_of, hosts)], summary, [*map(host_of, unresponsive)])),
+        "Paths": list(paths),
+    }

@@ -53,7 +53,7 @@ def path(
     destination: TraceEndpoint = C3,
 ) -> PathCheckResult:
     """Return the path from c1, with the step `cause` on h2 and the step `at_source` on h1."""
-    directions = [OneWayTrace(ME, "h1", [*filter(None, [at_source])]), OneWayTrace(YOU, "h2", [*filter(None, [cause])])]
+    directions = [OneWayTrace(C1.host, [*filter(None, [at_source])]), OneWayTrace(C3.host, [*filter(None, [cause])])]
     return PathCheckResult(TwoWayTrace(C1, destination, directions), packets, names, services)
 
 

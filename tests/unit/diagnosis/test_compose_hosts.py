@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.unit.diagnosis.docker_rules import ETH0, GATEWAY, SOURCE, docker_rules
+from tests.unit.diagnosis.hosts import host_of
 from tests.unit.diagnosis.trace_inputs import KERNEL, network
 from weave.api.diagnosis.severity import OK, severity_of
 from weave.diagnosis.facts import DOCKER_DNS, HostNetnsFacts, NetnsFactsForDestination, RouteLookup
@@ -107,8 +108,10 @@ def test_a_container_that_is_not_on_the_network_is_explained(
         "NetworkSettings": {"Networks": {network: {}}},
     }
     containers = [to_runtime_container(parse_container(entry), ["shop_default"], has_userland_proxy=True)]
-    assert [finding.code for finding in absent_container_findings("h2", name, containers, attached)] == expected
-    assert not [*absent_container_findings("h2", "blog/db", containers, attached)]
+    assert [
+        finding.code for finding in absent_container_findings(host_of("h2"), name, containers, attached)
+    ] == expected
+    assert not [*absent_container_findings(host_of("h2"), "blog/db", containers, attached)]
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.unit.diagnosis.builders import step
+from tests.unit.diagnosis.hosts import HOST1, HOST2
 from tests.unit.diagnosis.probed_paths import (
     C3,
     DENIAL,
@@ -351,7 +352,7 @@ def test_a_fault_names_the_address_if_another_address_of_the_name_works(address:
 
 def test_a_destination_that_does_not_reply_is_reported_on_its_own_host() -> None:
     silent = replace(SHUT, verdict=codes.PROBES_UNANSWERED.finding(flow="tcp/5432", destination="c3", sent=3))
-    assert [build_check_result([path(probes)]).findings[0].host for probes in (silent, SHUT)] == ["h2", "h1"]
+    assert [build_check_result([path(probes)]).findings[0].host for probes in (silent, SHUT)] == [HOST2, HOST1]
 
 
 def test_a_silent_udp_server_and_a_port_with_http_rules_need_a_real_request() -> None:
@@ -549,6 +550,6 @@ def test_a_faulty_gateway_is_named(mac_count: int, is_unresolved: bool, is_named
 def test_a_bgp_outage_is_reported_if_the_lan_was_not_tested() -> None:
     outage = step("router", "broken", "no BGP session", code="bgp-session-down")
     untested = codes.LAN_NOT_TESTED.finding(address=C3.address, host="h1")
-    result = add_bgp_outage(build_check_result([path(OPEN, names=(untested,))]), [outage], "h1")
+    result = add_bgp_outage(build_check_result([path(OPEN, names=(untested,))]), [outage], HOST1)
     assert (result.findings[0].code, result.errors) == (outage.code, [])
-    assert not add_bgp_outage(build_check_result([path(OPEN)]), [outage], "h1").findings
+    assert not add_bgp_outage(build_check_result([path(OPEN)]), [outage], HOST1).findings

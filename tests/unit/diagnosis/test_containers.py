@@ -6,6 +6,7 @@ from ipaddress import ip_address, ip_interface
 import pytest
 
 from tests.unit.api.fake import report
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.diagnosis.facts import ContainerFacts, InterfaceState, ListeningSocket, SpoofedSource
 from weave.diagnosis.findings.containers import (
@@ -29,7 +30,7 @@ def found(facts: ContainerFacts, *, is_guarded: bool = True) -> list[tuple[str, 
     owners = {"10.32.0.7": "db on h2"}
     return [
         (severity_of(item), item.cause, item.fix_command)
-        for item in container_findings("h1", [facts], owners, mtu=1450, is_guarded=is_guarded)
+        for item in container_findings(HOST1, [facts], owners, mtu=1450, is_guarded=is_guarded)
     ]
 
 
@@ -107,7 +108,7 @@ def test_a_misconfigured_container_is_reported(facts: ContainerFacts, state: str
 
 
 def test_without_probes_only_a_dead_interface_is_an_error() -> None:
-    findings = container_findings("h1", [case[0] for case in CASES], {}, mtu=1450, is_guarded=True)
+    findings = container_findings(HOST1, [case[0] for case in CASES], {}, mtu=1450, is_guarded=True)
     errors = [finding.code for finding in downgrade_unprobed_errors(findings) if is_broken(finding)]
     assert errors == ["interface-down", "mac-changed"]
 
@@ -118,7 +119,7 @@ def test_without_the_source_guard_any_address_is_allowed() -> None:
 
 def test_the_source_address_must_be_assigned_to_the_container() -> None:
     conflicting = inside("10.32.0.8/32")
-    [found] = container_findings("h1", [conflicting], {}, mtu=1450, is_guarded=True, source=ip_address("10.32.0.8"))
+    [found] = container_findings(HOST1, [conflicting], {}, mtu=1450, is_guarded=True, source=ip_address("10.32.0.8"))
     assert (severity_of(found), found.fix_command) == ("broken", "weave attach 10.32.0.8/12 c0ffee")
 
 
@@ -151,7 +152,7 @@ def test_a_spoofed_source_is_detected_in_a_frame(sent: bytes, spoofed: SpoofedSo
 
 def test_a_spoofed_source_is_reported_with_its_container() -> None:
     seen = [SpoofedSource("p", mac=OTHER), SpoofedSource("p", address=ip_address("10.32.0.7"))]
-    found = list(spoofing_findings("h1", seen, {"p": "web"}, {"10.32.0.7": "db on h2"}))
+    found = list(spoofing_findings(HOST1, seen, {"p": "web"}, {"10.32.0.7": "db on h2"}))
     assert f"web sends from the MAC {OTHER}, which weave did not assign to it" in found[0].cause
     assert "web sends from 10.32.0.7, which is assigned to db on h2" in found[1].cause
 

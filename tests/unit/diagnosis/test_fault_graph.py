@@ -5,12 +5,13 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.diagnosis.hosts import host_of
 from weave.api import codes
 from weave.api.diagnosis.findings import ContainerRef, Finding
 from weave.api.diagnosis.severity import is_broken
 from weave.diagnosis.judge.causes import merge_host_findings
 from weave.diagnosis.judge.fault_table import list_symptoms
-from weave.diagnosis.judge.render import TIMEOUTS
+from weave.diagnosis.render.display import TIMEOUTS
 
 TYPES = codes.finding_types_by_code()
 CODES = sorted({*list_symptoms(), *filter(list_symptoms, TYPES), *(kind.code for kind in TIMEOUTS)})
@@ -20,9 +21,9 @@ HOSTS = ("h1", "h2", "h3")
 def random_finding(rng: random.Random, number: int) -> Finding:
     kind = TYPES[rng.choice(CODES)]
     host, other = rng.sample(HOSTS, 2)
-    finding = Finding(kind.code, kind.category, f"finding {number}", kind.remedy and "a fix", host=host)
+    finding = Finding(kind.code, kind.category, f"finding {number}", kind.remedy and "a fix", host=host_of(host))
     if kind.category in ("link", "mesh"):
-        return replace(finding, other_host=other)
+        return replace(finding, other_host=host_of(other))
     return replace(finding, container=rng.choice([None, ContainerRef(f"db of {host}", "db")]))
 
 

@@ -9,10 +9,11 @@ import pytest
 
 from tests.unit.api.fake import report
 from tests.unit.diagnosis.host_facts import C2, FINE, H2, PORTS, conntrack, dropping, with_rule
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.api.report import LinkCondition
 from weave.diagnosis.facts import DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
-from weave.diagnosis.findings.hosts.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
+from weave.diagnosis.findings.hosts.host import host_findings, idle_timeout_findings, peer_hosts_by_underlay_ip
 from weave.diagnosis.findings.hosts.offline import (
     router_down_finding,
     status_without_router,
@@ -144,7 +145,7 @@ def test_high_scheduling_latency_is_a_warning() -> None:
     ],
 )
 def test_the_reason_for_an_unresponsive_router_is_reported(process: ProcessFacts | None, text: str) -> None:
-    assert text in unresponsive_router_finding("h1", process, "/run/weave/weave.sock").text
+    assert text in unresponsive_router_finding(HOST1, process, "/run/weave/weave.sock").text
 
 
 def test_no_route_to_refused_hosts_is_needed() -> None:
@@ -161,12 +162,12 @@ def test_no_route_to_refused_hosts_is_needed() -> None:
             "Attrs": {},
         }
     ]
-    assert ip_address("10.32.0.2") not in peer_nicknames_by_underlay_ip(parse_status(seen))
+    assert ip_address("10.32.0.2") not in peer_hosts_by_underlay_ip(parse_status(seen))
 
 
 def test_the_kernel_is_checked_without_a_router() -> None:
-    assert "still forwards traffic for 1 container," in router_down_finding("h1", FINE).text
-    without = status_without_router("h1", Bridge("weave", addresses=[ip_interface("10.32.0.1/12")]), [H2])
+    assert "still forwards traffic for 1 container," in router_down_finding(HOST1, FINE).text
+    without = status_without_router(HOST1, Bridge("weave", addresses=[ip_interface("10.32.0.1/12")]), [H2])
     texts: Iterable[str] = (
         item.text for item in host_findings(without, dropping("input"), vxlan_port=6784, is_gateway=False)
     )

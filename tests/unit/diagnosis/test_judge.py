@@ -5,11 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1, HOST2, HOST3, RECEIVER, host_of
 from tests.unit.diagnosis.lan_client import from_client
 from tests.unit.diagnosis.message_rendering import english
 from tests.unit.diagnosis.probed_paths import DENIAL, EXTERNAL, OPEN, SHUT, failed, path
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
+from weave.api.diagnosis.findings import Finding, FindingType, Host, Qualifier
 from weave.api.diagnosis.severity import OK, default_severity, severity_of
 from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.judge.verdict import judge
@@ -30,9 +31,9 @@ from weave.model.addresses import ip_address
 
 PROBLEMS = [known for known in codes.finding_types_by_code().values() if default_severity(known.code) != OK]
 NO_DNS = codes.DNS_SERVER_DOWN.finding(container="c1", name="c3", server="10.32.0.1", failure="timed out")
-VPN_ROUTE = codes.CONTAINERS_MISROUTED.finding("h1", address="10.40.0.1", device="tun0", bridge="weave", rule="")
+VPN_ROUTE = codes.CONTAINERS_MISROUTED.finding(HOST1, address="10.40.0.1", device="tun0", bridge="weave", rule="")
 HOST_GONE = codes.TRACE_HOST_UNREACHABLE.finding(nickname="h2")
-UNREACHABLE = [known.finding("h1", other_host="h2", peer="h2") for known in (codes.PEER_UNREACHABLE, codes.PEER_DOWN)]
+UNREACHABLE = [known.finding(HOST1, other_host=HOST2, peer="h2") for known in (codes.PEER_UNREACHABLE, codes.PEER_DOWN)]
 
 
 def replayed(observations: Observations) -> list[tuple[str, str, str]]:
@@ -42,7 +43,7 @@ def replayed(observations: Observations) -> list[tuple[str, str, str]]:
 
 
 def connection(checked: PathCheckResult, *suspects: Finding) -> ConnectionObservations:
-    return ConnectionObservations("c1", "c3", "h1", ProbedPaths([checked]), suspects=suspects)
+    return ConnectionObservations("c1", "c3", HOST1, ProbedPaths([checked]), suspects=suspects)
 
 
 def test_the_order_of_the_qualifiers_does_not_matter() -> None:
@@ -60,7 +61,7 @@ def test_a_setting_of_the_host_is_the_root_cause_of_a_failed_lookup() -> None:
 
 def test_a_suspect_that_explains_nothing_is_omitted() -> None:
     assert replayed(connection(path(OPEN), VPN_ROUTE)) == []
-    elsewhere = replace(VPN_ROUTE, host="h2")
+    elsewhere = replace(VPN_ROUTE, host=HOST2)
     assert replayed(connection(path(OPEN, names=(NO_DNS,)), elsewhere)) == [("dns-server-down", "broken", "")]
 
 
@@ -72,22 +73,22 @@ def test_a_host_that_may_be_off_is_the_only_root_cause() -> None:
 
 
 def test_a_host_that_is_off_does_not_explain_the_silence_of_another_host() -> None:
-    elsewhere = codes.PEER_DOWN.finding("h1", other_host="h3", peer="h3")
+    elsewhere = codes.PEER_DOWN.finding(HOST1, other_host=HOST3, peer="h3")
     assert replayed(connection(path(SHUT, cause=HOST_GONE), elsewhere)) == [("trace-host-unreachable", "broken", "")]
-    [(cause, _, _), _] = replayed(connection(path(SHUT, cause=HOST_GONE), codes.LAN_UNREACHABLE.finding("h1")))
+    [(cause, _, _), _] = replayed(connection(path(SHUT, cause=HOST_GONE), codes.LAN_UNREACHABLE.finding(HOST1)))
     assert cause == "lan-unreachable"
 
 
 @pytest.mark.parametrize(("host", "cause"), [("h1", "conntrack-full"), ("h2", "conntrack-full"), ("h3", "")])
 def test_only_a_host_on_the_path_explains_lost_probes(host: str, cause: str) -> None:
-    full = codes.CONNTRACK_FULL.finding(host, count=9, limit=9, raised_limit=18)
+    full = codes.CONNTRACK_FULL.finding(host_of(host), count=9, limit=9, raised_limit=18)
     lost = path(failed("tcp/5432", "probes-lost-on-host"))
     assert replayed(connection(lost, full))[-1] == ("probes-lost-on-host", "broken", cause)
 
 
 def test_plain_check_names_the_policy_that_closes_an_external_ip() -> None:
     probed = AddressObservations("the external IP", [from_client(path(SHUT, cause=DENIAL))])
-    [note] = judge(NetworkObservations([], ["h1"], addresses=[probed])).findings
+    [note] = judge(NetworkObservations([], [HOST1], addresses=[probed])).findings
     assert (note.code, severity_of(note), "default/db" in note.cause) == ("external-ip-denied", "note", True)
 
 
@@ -104,7 +105,7 @@ def test_an_external_ip_that_only_a_bridge_has_probed_is_not_tested(is_from_lan:
     probed = AddressObservations("the VIP", [path(OPEN, names=names, destination=vip)])
     usage = NetworkUsage(external_addresses=[str(vip.address)])
     expected = [] if is_from_lan else [("external-path-not-tested", "note", "")]
-    assert replayed(NetworkObservations([], ["h1"], addresses=[probed], usage=usage)) == expected
+    assert replayed(NetworkObservations([], [HOST1], addresses=[probed], usage=usage)) == expected
 
 
 def test_an_address_that_another_host_dnats_to_pods_is_a_service() -> None:
@@ -118,20 +119,20 @@ def test_an_address_that_another_host_dnats_to_pods_is_a_service() -> None:
 
 def test_the_qualifiers_of_a_finding_reach_the_host_that_judges() -> None:
     sent = VPN_ROUTE.qualified(Qualifier.EXPLAINS_FAILURE)
-    [received] = messages.decode_findings(messages.encode_findings([sent]), "h1")
+    [received] = messages.decode_findings(messages.encode_findings([sent]), HOST1, RECEIVER)
     assert (received.qualifiers, severity_of(received)) == (sent.qualifiers, "broken")
 
 
 @pytest.mark.parametrize("known", PROBLEMS, ids=lambda known: known.code)
 def test_each_code_is_replayed_with_the_severity_in_the_reference(known: FindingType) -> None:
     finding = Finding(known.code, known.category, *english(known, {}))
-    observed = ConnectionObservations("c1", "c3", "h1", findings=[finding])
+    observed = ConnectionObservations("c1", "c3", HOST1, findings=[finding])
     assert replayed(observed) == [(known.code, default_severity(known.code), "")]
 
 
 def test_a_recording_may_have_unknown_keys() -> None:
     recording = {"network": {"findings": [], "checked_hosts": ["h1"], "added_later": 1}}
-    assert parse_observations(recording) == NetworkObservations((), ("h1",))
+    assert parse_observations(recording) == NetworkObservations((), (Host.named("h1"),))
 
 
 @pytest.mark.parametrize(
@@ -148,6 +149,6 @@ def test_a_damaged_recording_is_refused(recording: object) -> None:
 def test_a_finding_of_another_version_keeps_its_severity(code: str, state: str) -> None:
     body = {"g": [[state, "policy", "a cause", "", "", "", ""]], "k": [code], "u": [[]], "c": []}
     [(_, severity, _)] = replayed(
-        ConnectionObservations("c1", "c3", "h1", findings=messages.decode_findings(body, "h2"))
+        ConnectionObservations("c1", "c3", HOST1, findings=messages.decode_findings(body, HOST2, RECEIVER))
     )
     assert severity == state

@@ -466,4 +466,4 @@ def test_a_dead_host_without_addresses_is_reported_after_another_host_was_remove
     taken_over(reported)
     peers = reported["Router"]["Peers"]
     peers.append({**peers[-1], "Name": "y", "NickName": "h4", "State": "unreachable"})
-    assert {finding.other_host for finding in mesh_findings(parse_status(reported))} == {"h4"}
+    assert {finding.other_host.nickname for finding in mesh_findings(parse_status(reported))} == {"h4"}

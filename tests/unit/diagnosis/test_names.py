@@ -13,6 +13,7 @@ import trio
 from dnslib import RCODE, RR, DNSRecord
 
 from tests.unit.api.fake import report
+from tests.unit.diagnosis.hosts import HOST1
 from tests.unit.diagnosis.trace_inputs import network
 from weave.api import codes
 from weave.api.diagnosis.findings import Qualifier
@@ -248,8 +249,8 @@ def test_nss_resolve_needs_systemd_resolved_in_the_container(
 
 def test_a_refusing_upstream_server_is_reported_unless_another_one_resolves() -> None:
     refusing = DnsResponse("192.0.2.53", "example.com.", lookup_error="REFUSED")
-    assert [finding.code for finding in upstream_dns_findings("h1", [refusing])] == ["dns-upstream-refuses"]
-    assert not list(upstream_dns_findings("h1", [refusing, FOUND]))
+    assert [finding.code for finding in upstream_dns_findings(HOST1, [refusing])] == ["dns-upstream-refuses"]
+    assert not list(upstream_dns_findings(HOST1, [refusing, FOUND]))
 
 
 @pytest.mark.parametrize(("failing", "working", "severity"), [(2, 0, "broken"), (2, 1, "doubt"), (1, 0, "doubt")])
@@ -309,7 +310,7 @@ async def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(
     assert reported["DNS"] is not None
     counters = {"upstream_address_queries": 2, "upstream_answered": answered, "upstream_failed": failed}
     reported["DNS"] |= {"Upstream": ["192.0.2.53"], "Counters": counters}
-    [down] = await host_check.check_upstream_servers("h1", parse_status(reported).dns, last_answered_name)
+    [down] = await host_check.check_upstream_servers(HOST1, parse_status(reported).dns, last_answered_name)
     assert severity_of(down) == severity
 
 
@@ -322,7 +323,7 @@ async def test_an_upstream_server_that_ignores_only_some_queries_is_a_warning(
     assert reported["DNS"] is not None
     reported["DNS"]["Upstream"] = ["192.0.2.53"]
     findings = await host_check.check_unanswered_query(
-        "h1", parse_status(reported).dns, ("9.2.0.192.in-addr.arpa.", 12)
+        HOST1, parse_status(reported).dns, ("9.2.0.192.in-addr.arpa.", 12)
     )
     assert [(finding.code, "PTR" in finding.cause) for finding in findings] == [
         ("dns-upstream-drops-query", True)
@@ -416,7 +417,7 @@ def test_the_firewall_of_the_host_explains_a_failing_upstream_server(
 ) -> None:
     rules = parse_iptables_save(f"*filter\n:INPUT ACCEPT\n:OUTPUT ACCEPT\n-A {rule} -j DROP", 4)
     routes = {ip_address(server): RouteLookup(device) for server, device in devices.items()}
-    [failure] = upstream_dns_findings("h1", [DnsResponse("192.0.2.53", "example.com.", lookup_error="timed out")])
+    [failure] = upstream_dns_findings(HOST1, [DnsResponse("192.0.2.53", "example.com.", lookup_error="timed out")])
     cause = explain_upstream_failure(failure, rules, routes)
     assert (cause.code, severity_of(cause)) == ("dns-upstream-blocked" if fix else failure.code, severity_of(failure))
     assert fix in cause.fix_command

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1
 from tests.unit.runtimes.podman.fake_podman import DEFAULT_DATABASE, add_process, store_config
 from weave.api.diagnosis.severity import is_broken, severity_of
 from weave.diagnosis.findings.policy_coverage import (
@@ -40,9 +41,9 @@ def test_only_an_interface_that_leaves_the_namespace_bypasses_policy(link: Netwo
 
 
 def test_an_interface_is_broken_only_if_a_policy_selects_its_container() -> None:
-    [finding] = ungoverned_link_findings("h1", "db", [VETH], ["default/db"])
+    [finding] = ungoverned_link_findings(HOST1, "db", [VETH], ["default/db"])
     assert (is_broken(finding), "db" in finding.cause, "eth1" in finding.cause) == (True, True, True)
-    assert list(ungoverned_link_findings("h1", "db", [VETH], [])) == []
+    assert list(ungoverned_link_findings(HOST1, "db", [VETH], [])) == []
 
 
 def docker_container(name: str, mode: str, *ports: object) -> RuntimeContainer:
@@ -72,7 +73,7 @@ def test_a_closed_port_is_a_note(rule: str, code: str) -> None:
     ports = [{"IP": ip, "PrivatePort": 80, "PublicPort": 8080, "Type": "tcp"} for ip in ("0.0.0.0", "::")]
     container = docker_container("db", "shop", *ports, {"PrivatePort": 81, "Type": "tcp"})
     closed = {"ports": ["tcp/80"], "policies": ["default/db"], "kind": "NetworkPolicy", "rule": rule}
-    finding = closed_port_finding("h1", container, closed)
+    finding = closed_port_finding(HOST1, container, closed)
     assert (finding.code, severity_of(finding), "port 8080:80/tcp of db" in finding.cause) == (code, "note", True)
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1, HOST2, HOST3, host_of
 from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.facts import ProbeBurstResult
 from weave.diagnosis.findings.paths.quality import format_milliseconds, link_quality_findings, path_quality_findings
@@ -44,13 +45,13 @@ def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: ProbeBurst
 
 def test_links_that_share_a_slow_uplink_are_healthy() -> None:
     share = ProbeBurstResult(60, 60, 5, 5, 96, 8, 0.02, 2e6)
-    assert not list(link_quality_findings("h1", {f"h{number}": share for number in range(2, 7)}))
-    assert [finding.other_host for finding in link_quality_findings("h1", {"h2": share, "h3": FINE})] == ["h2"]
+    assert not list(link_quality_findings(HOST1, {host_of(f"h{number}"): share for number in range(2, 7)}))
+    assert [finding.other_host for finding in link_quality_findings(HOST1, {HOST2: share, HOST3: FINE})] == [HOST2]
 
 
 def test_a_link_has_two_hosts() -> None:
-    [found] = link_quality_findings("h1", {"h2": replace(FINE, small_reply_count=50), "h3": FINE})
-    assert (found.host, found.other_host, found.category) == ("h1", "h2", "link")
+    [found] = link_quality_findings(HOST1, {HOST2: replace(FINE, small_reply_count=50), HOST3: FINE})
+    assert (found.host, found.other_host, found.category) == (HOST1, HOST2, "link")
 
 
 @pytest.mark.parametrize(

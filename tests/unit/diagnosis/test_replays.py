@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from tests.unit.diagnosis import replays
 from weave.api import codes
-from weave.api.diagnosis.findings import Basis, Finding
+from weave.api.diagnosis.findings import NO_HOST, Basis, Finding
 from weave.api.diagnosis.severity import BROKEN, WARNING, severity_of
 from weave.api.text.check import render_check
 from weave.diagnosis.judge.verdict import build_report, judge
@@ -56,7 +56,7 @@ def list_targets(recorded: Observations) -> Iterator[tuple[Observations, Network
     else:
         empty = NetworkObservations((), recorded.checked_hosts)
         for address in recorded.addresses:
-            targeted = ConnectionObservations("host", address.target, "", ProbedPaths(address.paths))
+            targeted = ConnectionObservations("host", address.target, NO_HOST, ProbedPaths(address.paths))
             yield targeted, replace(empty, addresses=[address])
         for site in recorded.sites:
             ingress = [probe for probe in recorded.ingress if probe.target == site.name]

@@ -4,6 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.facts import ListeningSocket
 from weave.diagnosis.findings.containers import stuck_recv_queue_finding
@@ -136,7 +137,7 @@ def test_a_server_that_accepts_but_never_reads_is_a_warning(
 
     monkeypatch.setattr(kernel, "_read_proc_sockets", read_sockets)
     monkeypatch.setattr(kernel, "QUEUE_POLL_S", 0)
-    findings = [stuck_recv_queue_finding("h1", "db", server) for server in kernel.read_listeners() if server.is_stuck]
+    findings = [stuck_recv_queue_finding(HOST1, "db", server) for server in kernel.read_listeners() if server.is_stuck]
     assert [(finding.code, severity_of(finding)) for finding in findings] == [
         ("requests-unread", "doubt")
     ] * is_reported

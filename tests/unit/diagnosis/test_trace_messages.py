@@ -6,6 +6,7 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.diagnosis.builders import finding, step
+from tests.unit.diagnosis.hosts import HOST2, RECEIVER
 from weave.api.diagnosis.findings import ContainerRef, Finding
 from weave.controllers.rpc import MAX_BYTES
 from weave.diagnosis.trace.messages import (
@@ -97,11 +98,11 @@ def test_a_finding_keeps_its_containers_on_the_wire() -> None:
         replace(finding("broken", "container", "h2", "db has lost its interface"), container=ContainerRef("c0f", "db")),
         finding("broken", "sites", "h2", "no container serves the site").affecting("c0f", "c1f"),
     ]
-    assert decode_findings(encode_findings(sent), "h2") == sent
+    assert decode_findings(encode_findings(sent), HOST2, RECEIVER) == sent
 
 
 def test_the_affected_containers_of_many_findings_fit_into_a_message() -> None:
     fault = finding("broken", "sites", "h2", "x" * 500).affecting(*(f"{number:064}" for number in range(100)))
     body = encode_findings([fault] * 100)
     assert len(pack(body)) < MAX_BYTES
-    assert decode_findings(body, "h2")[0].affected_ids < fault.affected_ids
+    assert decode_findings(body, HOST2, RECEIVER)[0].affected_ids < fault.affected_ids

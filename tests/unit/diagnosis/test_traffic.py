@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from tests.unit.diagnosis.hosts import HOST1
 from weave.api import codes
 from weave.api.diagnosis.severity import severity_of
 from weave.diagnosis.findings.names import host_resolver_findings
@@ -76,9 +77,9 @@ def test_the_sockets_of_the_router_are_skipped(monkeypatch: pytest.MonkeyPatch) 
 
 def test_a_host_gets_its_own_fix_for_a_name_that_it_cannot_resolve() -> None:
     failure = codes.DNS_NO_NAMESERVER.finding(container="h1")
-    [finding] = host_resolver_findings("h1", "db.weave.local", SERVER, [failure], is_resolved=False)
+    [finding] = host_resolver_findings(HOST1, "db.weave.local", SERVER, [failure], is_resolved=False)
     assert (finding.code, severity_of(finding)) == ("dns-host-resolver", "doubt")
-    assert host_resolver_findings("h1", "db.weave.local", SERVER, [], is_resolved=True) == []
+    assert host_resolver_findings(HOST1, "db.weave.local", SERVER, [], is_resolved=True) == []
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 from tests.unit.diagnosis.builders import check_report, finding
+from tests.unit.diagnosis.hosts import HOST1, HOST2, HOST3, host_of
 from weave.api import codes
 from weave.api.diagnosis.check import is_healthy
 from weave.api.diagnosis.findings import Finding, Qualifier
@@ -39,11 +40,11 @@ def test_a_wrong_route_explains_an_unresponsive_router() -> None:
     route = finding("broken", "route", "h1", "packets for h2 go to tun0", "", "ip route get h2", other="h2")
     assert merge_findings(
         [
-            codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2"),
-            codes.ROUTER_UNRESPONSIVE.finding("h3", other_host="h1", host="h3"),
+            codes.ROUTER_UNRESPONSIVE.finding(HOST2, other_host=HOST1, host="h2"),
+            codes.ROUTER_UNRESPONSIVE.finding(HOST3, other_host=HOST1, host="h3"),
             route,
         ]
-    ) == [route, codes.ROUTER_UNRESPONSIVE.finding("h3", other_host="h1", host="h3")]
+    ) == [route, codes.ROUTER_UNRESPONSIVE.finding(HOST3, other_host=HOST1, host="h3")]
 
 
 def test_a_queue_is_the_cause_of_a_slow_link_and_a_filter_of_one_that_carries_nothing() -> None:
@@ -75,7 +76,7 @@ def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
 
 def test_identical_findings_are_merged_and_not_fixed_automatically() -> None:
     [found] = merge_findings([finding("doubt", "selector", f"h{number}", "no match", safe=True) for number in range(5)])
-    assert (found.host, found.is_safe_to_fix) == ("h0, h1, h2 and 2 others", False)
+    assert (found.host.nickname, found.is_safe_to_fix) == ("h0, h1, h2 and 2 others", False)
 
 
 def test_only_a_network_that_was_seen_whole_is_ok() -> None:
@@ -109,6 +110,8 @@ def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
 
 
 def test_a_hung_router_explains_why_its_sleeve_does_not_reply() -> None:
-    hung = codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2")
-    no_reply = [codes.LINK_NO_REPLY.finding("h3", other_host=peer, peer=peer, port=6783) for peer in ("h2", "h4")]
+    hung = codes.ROUTER_UNRESPONSIVE.finding(HOST2, other_host=HOST1, host="h2")
+    no_reply = [
+        codes.LINK_NO_REPLY.finding(HOST3, other_host=host_of(peer), peer=peer, port=6783) for peer in ("h2", "h4")
+    ]
     assert merge_findings([hung, *no_reply]) == [no_reply[1], hung]

@@ -8,6 +8,7 @@ from itertools import product
 import pytest
 
 from tests.unit.diagnosis import test_host, test_mesh, test_packets, test_trace_steps
+from tests.unit.diagnosis.hosts import HOST1, HOST2
 from tests.unit.diagnosis.message_rendering import english
 from tests.unit.diagnosis.probed_paths import OPEN, SHUT, path, sent, verdict_of
 from weave.api import codes
@@ -56,7 +57,7 @@ def outcome(report: CheckResult) -> object:
 
 def problems() -> list[Finding]:
     return [
-        known.finding("h2", other_host="h1")
+        known.finding(HOST2, other_host=HOST1)
         for known in codes.finding_types_by_code().values()
         if default_severity(known.code) in ("broken", "doubt")
     ]
@@ -85,7 +86,7 @@ def each_step_on_a_path() -> Iterator[object]:
 def each_finding_beside_a_lossy_link() -> Iterator[object]:
     for problem in problems():
         for symptom in (codes.PACKET_LOSS, codes.LINK_NO_REPLY):
-            yield verdicts(merge_findings([symptom.finding("h1", other_host="h2"), problem]))
+            yield verdicts(merge_findings([symptom.finding(HOST1, other_host=HOST2), problem]))
 
 
 def faults_of_hosts() -> Iterator[object]:

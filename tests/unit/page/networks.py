@@ -203,7 +203,7 @@ class Network(FakeControl):
             return check_report(
                 found,
                 hosts=self.host_addresses,
-                unresponsive=unreachable_hosts(parse_status(known)),
+                unresponsive=[*map(str, unreachable_hosts(parse_status(known)))],
                 summary=summarise_mesh_size(parse_status(known), len(self.host_addresses)),
             )
         self.checks.append((source, destination, port, repair))

@@ -10,6 +10,7 @@ import trio
 
 from tests.lab.browser import Page, browser
 from tests.unit.diagnosis.builders import check_report, finding
+from tests.unit.diagnosis.hosts import HOST1, HOST3
 from tests.unit.page.networks import NETWORKS, Network, crowded, denied, healthy, probes, served
 from weave.api import codes
 from weave.diagnosis.judge.verdict import build_report
@@ -148,10 +149,10 @@ def test_the_fix_for_an_unreachable_host_does_not_name_the_local_host(page):
 
 def test_a_cause_is_one_card_with_its_symptoms(page):
     net = NETWORKS["host-down"]()
-    down = [kind.finding("h1", other_host="h3", peer="h3") for kind in (codes.PEER_DOWN, codes.PEER_UNREACHABLE)]
+    down = [kind.finding(HOST1, other_host=HOST3, peer="h3") for kind in (codes.PEER_DOWN, codes.PEER_UNREACHABLE)]
 
     async def check(*_arguments, repair=True):
-        return build_report(NetworkObservations(down, ["h1"]))
+        return build_report(NetworkObservations(down, [HOST1]))
 
     net.check = check
     with showing(page, net):

@@ -3,11 +3,11 @@
 `FindingReport` is the JSON of a `weave.api.diagnosis.findings.Finding`. `weave.api.codes` defines all codes.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from typing import NotRequired, TypedDict
 
-from weave.api.diagnosis.findings import Breakdown, ContainerRef, Finding, Severity
+from weave.api.diagnosis.findings import Breakdown, ContainerRef, Finding, Host, Severity
 from weave.api.diagnosis.severity import BROKEN, NOTE, OK, WARNING, as_reported, severity_of
 from weave.api.diagnosis.trace import TraceReport, TraceStepReport
 
@@ -146,13 +146,13 @@ def finding_to_json(finding: Finding) -> FindingReport:
         "Code": finding.code,
         "State": severity_of(finding),
         "Subject": finding.category,
-        "Host": finding.host,
+        "Host": finding.host.nickname,
         "Text": finding.text,
         "Cause": finding.cause,
         "Remedy": finding.remedy,
         "Command": finding.fix_command,
         "Seen": finding.evidence,
-        "Other": finding.other_host,
+        "Other": finding.other_host.nickname,
         "Safe": finding.is_safe_to_fix,
     }
     if finding.container is not None:
@@ -166,8 +166,8 @@ def finding_to_json(finding: Finding) -> FindingReport:
     return row
 
 
-def parse_finding(row: FindingReport) -> Finding:
-    """Parse a finding of the API."""
+def parse_finding(row: FindingReport, find_host: Callable[[str], Host] = Host.named) -> Finding:
+    """Parse a finding of the API, which has only the nicknames of its hosts."""
     container, breakdown = row.get("Container"), row.get("Breakdown")
     finding = Finding(
         row["Code"],
@@ -176,8 +176,8 @@ def parse_finding(row: FindingReport) -> Finding:
         row["Remedy"],
         row["Command"],
         row["Seen"],
-        row["Host"],
-        row["Other"],
+        find_host(row["Host"]),
+        find_host(row["Other"]),
         row["Safe"],
         None if container is None else ContainerRef(container["ID"], container["Name"], container.get("Workload", "")),
         breakdown=None if breakdown is None else Breakdown(breakdown["Summary"], tuple(breakdown["Hosts"].items())),

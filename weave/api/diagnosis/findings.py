@@ -18,8 +18,34 @@ Severity = Literal["broken", "doubt", "note", "ok"]
 UNCLASSIFIED = "unclassified"
 """The code under which the metrics count a finding whose code this version does not know."""
 MAX_SUBJECT_NAME = 255
-THIS_HOST = "this host"
-"""The host that a feature gives to a finding about its own host. A finding without a host is about the network."""
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A host. Its peer name identifies it, and messages show its unique nickname (`weave.api.nicknames`)."""
+
+    peer: PeerName
+    nickname: str = field(compare=False)
+
+    @classmethod
+    def named(cls, nickname: str) -> Host:
+        """Return a host whose peer name is unknown, so that the nickname has to identify it."""
+        return cls(PeerName(nickname), nickname)
+
+    def __bool__(self) -> bool:
+        return bool(self.peer)
+
+    def __lt__(self, other: Host) -> bool:
+        return (self.nickname, self.peer) < (other.nickname, other.peer)
+
+    def __str__(self) -> str:
+        return self.nickname
+
+
+NO_HOST = Host.named("")
+"""The host of a finding about the whole network."""
+THIS_HOST = Host.named("this host")
+"""The host that a feature gives to a finding about its own host. The collector replaces it with the router's host."""
 
 
 class Qualifier(StrEnum):
@@ -156,9 +182,8 @@ class Finding:
     """The fix as a command for a root shell on `host`."""
     evidence: str = ""
     """The observation that supports the finding."""
-    host: str = ""
-    """The unique nickname, as `weave.api.nicknames` defines it."""
-    other_host: str = ""
+    host: Host = NO_HOST
+    other_host: Host = NO_HOST
     """The remote host, if the finding is about a link."""
     is_safe_to_fix: bool = False
     """`weave check --fix` may run the command."""
@@ -172,9 +197,11 @@ class Finding:
     """The lookup that the finding describes. The check probes its addresses, or its unresponsive servers."""
     affected_ids: frozenset[str] = frozenset()
     """The containers whose labels, sites, services or ports the finding is about. They need not fail requests."""
-    subject: Subject = NETWORK
-    """Unless the collector sets the subject, `Directory` derives it from the finding's containers and hosts."""
-    path_hosts: frozenset[str] = frozenset()
+    workload: Subject | None = None
+    """The workload or the site that the finding is about; None if it is about its host or its link."""
+    container_peers: frozenset[PeerName] = frozenset()
+    """The hosts of `container` and of the affected containers."""
+    path_hosts: frozenset[Host] = frozenset()
     """The hosts that lost probes have passed, or should have passed."""
     sites: frozenset[str] = frozenset()
     """The host names of the sites that fail for their visitors. A root cause also gets those of its symptoms."""
@@ -220,12 +247,13 @@ class Finding:
         """Return this finding without its remedy and its command."""
         return replace(self, remedy="", fix_command="", is_safe_to_fix=False)
 
-    def reported_by(self, host: str) -> Finding:
+    def reported_by(self, host: Host) -> Finding:
         """Return this finding as one of `host`. If it is about another host, the cause and the fix name that host."""
-        if self.host in ("", host):
+        if self.host in (NO_HOST, host):
             return self
-        fix = join_cause_and_fix("", self.remedy, self.fix_command).replace(THIS_HOST, self.host)
-        cause = f"{self.cause.replace(THIS_HOST, self.host)} (on {self.host})"
+        names = THIS_HOST.nickname, self.host.nickname
+        fix = join_cause_and_fix("", self.remedy, self.fix_command).replace(*names)
+        cause = f"{self.cause.replace(*names)} (on {self.host})"
         remedy = fix and f"on {self.host}, {fix}"
         return replace(self, host=host, cause=cause, remedy=remedy, fix_command="", is_safe_to_fix=False)
 
@@ -263,7 +291,9 @@ class FindingType:
     meaning: str = ""
     """The description for the reference, if `cause` is only a placeholder for a message."""
 
-    def finding(self, host: str = "", /, *, category: str = "", other_host: str = "", **fields: object) -> Finding:
+    def finding(
+        self, host: Host = NO_HOST, /, *, category: str = "", other_host: Host = NO_HOST, **fields: object
+    ) -> Finding:
         """Build a finding about `host`. `category` replaces the default."""
         return Finding(
             self.code,

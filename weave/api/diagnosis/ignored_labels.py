@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from weave.api import codes
-from weave.api.diagnosis.findings import THIS_HOST, Finding
+from weave.api.diagnosis.findings import THIS_HOST, Finding, Host
 from weave.api.traffic.egress import LABEL as EGRESS_IP_LABEL
 from weave.api.traffic.services import LABEL as SERVICE_LABEL
 from weave.api.traffic.sites import ENABLE_LABEL, SITE_LABEL, has_ignored_traefik_labels
@@ -63,7 +63,7 @@ def find_ignored_keys(labels: Labels) -> list[str]:
     )[:MAX_KEYS]
 
 
-def ignored_label_finding(host: str, container: str, key: str) -> Finding:
+def ignored_label_finding(host: Host, container: str, key: str) -> Finding:
     """Return the finding for a key from `find_ignored_keys`."""
     if key == ENABLE_LABEL:
         return codes.SITE_LABELS_NOT_ENABLED.finding(host, container=container)

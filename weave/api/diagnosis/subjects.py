@@ -1,13 +1,13 @@
 """Identify what findings are about, and `Evaluation`: the findings of all hosts before they are merged. No I/O.
 
-Collectors name a host by its unique nickname. `Directory` is the only place that turns such a name into a peer.
+A collector gives each finding its hosts, and its workload if it has one. The subject is the narrowest of these.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding, Scope, Subject
+from weave.api.diagnosis.findings import Finding, Scope, Subject
 from weave.api.monitoring.workloads import compose_workload_of
 from weave.api.nicknames import list_unique_nicknames
 from weave.api.report import Report
@@ -18,49 +18,47 @@ UNREACHABLE_HOSTS = (codes.MESH_ISOLATED, codes.PEER_UNREACHABLE, codes.RANGE_OW
 PEER_STATES = (codes.PEER_DOWN, codes.PEER_STOPPED, codes.PEER_RESTARTING)
 """What presence knows about an unreachable host."""
 
+Workloads = Mapping[str, Subject]
+"""The workload of each container, by container ID."""
 
-@dataclass(frozen=True, slots=True)
-class Directory:
-    """The identities of the hosts and containers of one check."""
 
-    peers: Mapping[str, PeerName] = field(default_factory=dict)
-    """By unique nickname."""
-    workloads: Mapping[str, Subject] = field(default_factory=dict)
-    """By container ID."""
+def subject_of(finding: Finding) -> Subject:
+    """Return what a finding is about: a host that does not answer, a workload, a link, or its own host."""
+    peer, other = finding.host.peer, finding.other_host.peer
+    if other and finding.has_code(*UNREACHABLE_HOSTS, *PEER_STATES, codes.PEER_REPLACED):
+        return Subject(Scope.REACHABILITY, other)
+    if finding.has_code(codes.ROUTER_UNRESPONSIVE):
+        return Subject(Scope.REACHABILITY, peer)
+    if (workload := workload_of(finding)) is not None:
+        return workload
+    if _is_about_link(finding):  # either end may report the fault of a link
+        return Subject(Scope.LINK, min(peer, other), max(peer, other))
+    return Subject(Scope.HOST, peer)
 
-    def peer_of(self, nickname: str) -> PeerName:
-        """Return the identity of a host. In the check of one target, which has no directory, that is the nickname."""
-        return self.peers.get(nickname, PeerName(nickname))
 
-    def peers_of_containers(self, container_ids: Iterable[str]) -> frozenset[PeerName]:
-        """Return the hosts of those containers that are known."""
-        return frozenset(self.workloads[id_].peer for id_ in container_ids if id_ in self.workloads)
+def workload_of(finding: Finding) -> Subject | None:
+    """Return the workload of a finding. Only its own host knows a container that has no endpoint."""
+    container = finding.container
+    if finding.workload is None and container is not None and finding.host:
+        return Subject.of_workload(finding.host.peer, container.workload or container.name)
+    return finding.workload
 
-    def subject_of(self, finding: Finding) -> Subject:
-        """Return the workload that a finding is about, or else its link or its host."""
-        peer, other = (self._known_peer_of(nickname) for nickname in (finding.host, finding.other_host))
-        if other and finding.has_code(*UNREACHABLE_HOSTS, *PEER_STATES, codes.PEER_REPLACED):
-            return Subject(Scope.REACHABILITY, other)
-        if finding.has_code(codes.ROUTER_UNRESPONSIVE):
-            return Subject(Scope.REACHABILITY, peer)
-        if finding.container is not None and (workload := self._workload_of(finding.container, peer)) is not None:
-            return workload
-        if peer and other and other != peer:  # either end may report the fault of a link
-            return Subject(Scope.LINK, min(peer, other), max(peer, other))
-        affected = {self.workloads[id_] for id_ in finding.affected_ids if id_ in self.workloads}
-        if affected and (not peer or len({workload.name for workload in affected}) == 1):
-            return min(affected)
-        return Subject(Scope.HOST, peer)
 
-    def _known_peer_of(self, nickname: str) -> PeerName:
-        """Return no peer for an unknown host, so that its finding opens an incident of the network."""
-        return self.peers.get(nickname, PeerName("")) if self.peers else PeerName(nickname)
+def _is_about_link(finding: Finding) -> bool:
+    return bool(finding.host and finding.other_host) and finding.host != finding.other_host
 
-    def _workload_of(self, container: ContainerRef, peer: PeerName) -> Subject | None:
-        known = self.workloads.get(container.container_id)
-        if known is not None:
-            return Subject.of_workload(known.peer, container.workload or known.name)
-        return Subject.of_workload(peer, container.workload or container.name) if peer else None
+
+def with_workload(finding: Finding, workloads: Workloads) -> Finding:
+    """Return a finding with the workload and the hosts of its containers."""
+    known = {workloads[id_] for id_ in finding.container_ids if id_ in workloads}
+    container, workload = finding.container, None
+    if container is not None and (own := workloads.get(container.container_id)):
+        workload = Subject.of_workload(own.peer, container.workload or own.name)
+    elif not finding.host:
+        workload = min(known, default=None)
+    elif container is None and not _is_about_link(finding) and len({subject.name for subject in known}) == 1:
+        workload = min(known)
+    return replace(finding, workload=workload, container_peers=frozenset(subject.peer for subject in known))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,11 +71,10 @@ class Evaluation:
     checked_hosts: frozenset[PeerName]
     working_sites: frozenset[str]
     """The host names for which each visit has got a page."""
-    directory: Directory
 
 
-def build_directory(report: Report) -> Directory:
-    """Return the directory of a router."""
+def list_workloads(report: Report) -> Workloads:
+    """Return the workloads of the containers that a router knows."""
     peers = {nickname: PeerName(peer) for peer, nickname in list_unique_nicknames(report).items()}
     # A backend of an unreachable host, or one that is restarting, has no endpoint.
     workloads = {
@@ -86,8 +83,7 @@ def build_directory(report: Report) -> Directory:
         for row in site["Backends"]
         if row["NickName"] in peers
     }
-    workloads |= {container: subjects[0] for container, subjects in list_running_workloads(report).items()}
-    return Directory(peers, workloads)
+    return workloads | {container: subjects[0] for container, subjects in list_running_workloads(report).items()}
 
 
 def list_running_workloads(report: Report) -> dict[str, list[Subject]]:

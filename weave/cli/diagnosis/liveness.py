@@ -7,7 +7,7 @@ from pathlib import Path
 from weave.api import codes
 from weave.api.client import Client, Unreachable
 from weave.api.diagnosis.check import CheckReport
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.cli.common import state_directory
 from weave.defaults import LOG_LINK_NAME
 from weave.diagnosis.findings.hosts.host import host_findings
@@ -30,7 +30,7 @@ def diagnose_router(
     router: Client, timeout_s: float = RESPONSE_TIMEOUT_S, busy_timeout_s: float = BUSY_TIMEOUT_S
 ) -> Finding | None:
     """Diagnose an unresponsive router; None if the router responds. Raise `LocalError` if socket access is denied."""
-    host, start = socket.gethostname(), start_command(router.socket_path)
+    host, start = Host.named(socket.gethostname()), start_command(router.socket_path)
     try:
         pid = router.server_pid()
     except Unreachable as exc:

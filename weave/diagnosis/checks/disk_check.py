@@ -29,7 +29,7 @@ async def check_container_disks(inventory: RuntimeInventory, status: RouterStatu
     affected = [container for container in containers if not full.isdisjoint(container.data_paths)]
     disks = abbreviate_list(sorted(full), MAX_LISTED)
     names = abbreviate_list(sorted(container.name for container in affected), MAX_LISTED)
-    finding = codes.DISK_FULL.finding(status.nickname, path=disks, free_mib=0)
+    finding = codes.DISK_FULL.finding(status.host, path=disks, free_mib=0)
     finding = replace(finding, cause=f"the disk of {disks} is full, so {names} cannot write")
     return [finding.affecting(*(container.container_id for container in affected)).qualified(Qualifier.UNCONFIRMED)]
 

@@ -34,7 +34,7 @@ class DnsInterceptChecker:
 
     async def check(self, status: RouterStatus) -> list[Finding]:
         """Return an error if no tested container resolves its name, or a warning if only the first one does not."""
-        host = status.nickname
+        host = status.host
         failures: list[Finding] = []
         for attachment, client, name in self._select_clients(status):
             try:

@@ -65,7 +65,7 @@ class DockerResolverChecker:
                 groups.setdefault(upstreams, []).append(client)
         findings = await self._probe(status, groups)
         if denied := [client for client, _ in confs if client.address in denied_ips]:
-            findings.append(codes.DNS_DENIED_BY_POLICY.finding(status.nickname, containers=_list_names(denied)))
+            findings.append(codes.DNS_DENIED_BY_POLICY.finding(status.host, containers=_list_names(denied)))
         return findings
 
     async def _list_clients(self, status: RouterStatus) -> list[tuple[TraceEndpoint, ResolvConf]]:
@@ -126,7 +126,7 @@ class DockerResolverChecker:
         servers = [response.server for response in responses]
         container_ids = {client.container.container_id for client in clients if client.container is not None}
         outage = codes.DNS_DOCKER_UPSTREAM_FAILED.finding(
-            status.nickname,
+            status.host,
             container=_list_names(clients),
             name="external names",
             upstream=", ".join(servers),

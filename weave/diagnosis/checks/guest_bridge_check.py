@@ -31,7 +31,7 @@ async def check_guest_bridges(status: RouterStatus) -> list[Finding]:
             commands = dict.fromkeys(explanation.build_interface_accept_command(drop, bridge, bridge) for drop in drops)
             cause = explanation.describe_drop(drops[0], f"the frames within the bridge {bridge}")
             finding = codes.GUEST_BRIDGE_FILTERED.finding(
-                status.nickname, category=bridge, cause=cause, command="; ".join(commands)
+                status.host, category=bridge, cause=cause, command="; ".join(commands)
             )
             findings.append(defer_to_chain_owner(finding, *drops))
     return findings

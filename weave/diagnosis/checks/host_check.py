@@ -9,7 +9,7 @@ from os import getpid
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.config.settings import Settings
 from weave.diagnosis.collectors import CollectorBatch
 from weave.diagnosis.facts import (
@@ -28,12 +28,7 @@ from weave.diagnosis.findings.containers import (
     is_spoofed_source_configured,
     spoofing_findings,
 )
-from weave.diagnosis.findings.hosts.host import (
-    EXTERNAL,
-    host_findings,
-    local_underlay_ips,
-    peer_nicknames_by_underlay_ip,
-)
+from weave.diagnosis.findings.hosts.host import EXTERNAL, host_findings, local_underlay_ips, peer_hosts_by_underlay_ip
 from weave.diagnosis.findings.hosts.mesh import mesh_findings
 from weave.diagnosis.findings.hosts.underlay import add_gateway_fault, tc_and_xfrm_findings
 from weave.diagnosis.findings.names import (
@@ -110,10 +105,10 @@ class HostChecker:
         If the user ran `weave check` on this host (`is_initiator`), this host measures all its links. Otherwise it
         measures only its share of them, so that no link is measured from both ends.
         """
-        host = status.nickname
-        unmeasured: tuple[RouterStatus, Mapping[str, ProbeBurstResult]] = (status, {})
+        host = status.host
+        unmeasured: tuple[RouterStatus, Mapping[Host, ProbeBurstResult]] = (status, {})
         measure = partial(self._link_quality_meter.measure, status, is_initiator=is_initiator)
-        read_tc = _in_thread(read_tc_and_xfrm_state, [*peer_nicknames_by_underlay_ip(status)])
+        read_tc = _in_thread(read_tc_and_xfrm_state, [*peer_hosts_by_underlay_ip(status)])
         links = batch.start("the links", measure, unmeasured)
         policy = batch.start("the network policies", self._npc_client.list_policy_findings, ())
         upstream = batch.start("the upstream DNS servers", partial(self._check_upstream, status), ())
@@ -155,8 +150,8 @@ class HostChecker:
 
     async def _check_upstream(self, status: RouterStatus) -> list[Finding]:
         unanswered = self._last_unanswered_query(trio.current_time() - UNANSWERED_QUERY_AGE_S)
-        findings = await check_upstream_servers(status.nickname, status.dns, self._last_answered_name())
-        return findings or await check_unanswered_query(status.nickname, status.dns, unanswered)
+        findings = await check_upstream_servers(status.host, status.dns, self._last_answered_name())
+        return findings or await check_unanswered_query(status.host, status.dns, unanswered)
 
     async def _find_spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
@@ -171,10 +166,10 @@ class HostChecker:
             frames.capture_spoofed_sources, self._kernel_reader.mac_and_ips_by_bridge_port()
         )
 
-    async def arp_scan_hosts(self, status: RouterStatus) -> Mapping[str, ArpReplies]:
-        """Return the MACs that answer ARP for the address of each host, including this host, by host name."""
-        hosts = {name: address for address, name in peer_nicknames_by_underlay_ip(status).items() if name}
-        return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
+    async def arp_scan_hosts(self, status: RouterStatus) -> Mapping[Host, ArpReplies]:
+        """Return the MACs that answer ARP for the address of each host, including this host."""
+        hosts = {name: address for address, name in peer_hosts_by_underlay_ip(status).items() if name}
+        return await trio.to_thread.run_sync(arp_scan, hosts, status.host, EXTERNAL[4])
 
     def start_compared_settings(
         self, status: RouterStatus, batch: CollectorBatch
@@ -225,7 +220,7 @@ class HostChecker:
         return list(host_findings(status, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
 
 
-async def check_upstream_servers(host: str, dns: DnsStatus | None, last_answered_name: str) -> list[Finding]:
+async def check_upstream_servers(host: Host, dns: DnsStatus | None, last_answered_name: str) -> list[Finding]:
     """Probe this host's upstream DNS servers. Skip the probes if no client has looked up an external name.
 
     A server with an allow list drops the query for the public name. So the servers count as down only if they also
@@ -249,7 +244,7 @@ async def check_upstream_servers(host: str, dns: DnsStatus | None, last_answered
     )
 
 
-async def check_unanswered_query(host: str, dns: DnsStatus | None, query: tuple[str, int] | None) -> list[Finding]:
+async def check_unanswered_query(host: Host, dns: DnsStatus | None, query: tuple[str, int] | None) -> list[Finding]:
     """Repeat a client's query that timed out. Return a warning if the upstream servers still ignore only that query."""
     if dns is None or query is None or not dns.upstream_servers:
         return []
@@ -297,13 +292,13 @@ def _read_network_facts(status: RouterStatus) -> HostFacts:
 
 def _read_uplinks(status: RouterStatus, settings: ComparedHostSettings) -> ComparedHostSettings:
     defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
-    macs = local_underlay_macs(list(peer_nicknames_by_underlay_ip(status)))
+    macs = local_underlay_macs(list(peer_hosts_by_underlay_ip(status)))
     return replace(settings, underlay_macs=macs, nic_macs=nic_macs(), default_route_ip_versions=defaults)
 
 
 def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddress]:
     """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of container IPs."""
-    yield from {*peer_nicknames_by_underlay_ip(status), *local_underlay_ips(status).values()}
+    yield from {*peer_hosts_by_underlay_ip(status), *local_underlay_ips(status).values()}
     subnets = [address.network for address in status.bridge.addresses]
     endpoints = sorted(status.endpoints, key=lambda endpoint: endpoint.is_local)
     others = (

@@ -19,8 +19,8 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
-from weave.api.diagnosis.subjects import UNREACHABLE_HOSTS
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
+from weave.api.diagnosis.subjects import UNREACHABLE_HOSTS, with_workload
 from weave.api.monitoring.flows import MAX_SINCE_S, FlowQuery
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
@@ -41,9 +41,9 @@ from weave.diagnosis.findings.hosts.underlay import (
     setting_mismatch_findings,
 )
 from weave.diagnosis.findings.names import stale_record_findings
-from weave.diagnosis.judge.render import sort_by_severity
 from weave.diagnosis.observations import AddressObservations, NetworkObservations
 from weave.diagnosis.paths.address_check import FLOWS_S, AddressChecker, Flows
+from weave.diagnosis.render.display import sort_by_severity
 from weave.diagnosis.results import PathCheckResult
 from weave.diagnosis.status import Endpoint, Peer, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint
@@ -94,16 +94,16 @@ class _LocalResult:
 
     findings: list[Finding] = field(default_factory=list)
     addresses: list[AddressObservations] = field(default_factory=list)
-    settings: dict[str, ComparedHostSettings] = field(default_factory=dict)
-    arp_replies: dict[str, ArpReplies] = field(default_factory=dict)
+    settings: dict[Host, ComparedHostSettings] = field(default_factory=dict)
+    arp_replies: dict[Host, ArpReplies] = field(default_factory=dict)
 
 
 class _RemoteResults(NamedTuple):
-    """The outcome of the requests to the other hosts, by nickname."""
+    """The outcome of the requests to the other hosts."""
 
-    responses: Mapping[str, HostCheckResponse]
-    unresponsive: Sequence[str]
-    must_restart: Sequence[str]
+    responses: Mapping[Host, HostCheckResponse]
+    unresponsive: Sequence[Host]
+    must_restart: Sequence[Host]
 
 
 class NetworkChecker:
@@ -141,14 +141,14 @@ class NetworkChecker:
         self._components = components
         self._inventory = inventory
 
-    async def _inspect_containers(self, host: str) -> list[Finding]:
+    async def _inspect_containers(self, host: Host) -> list[Finding]:
         return [replace(finding, host=host) for finding in await self._components.inspect_containers()]
 
     async def _check_settings(self, status: RouterStatus) -> list[Finding]:
-        async with self._collectors.open_batch(status.nickname, COLLECT_SETTINGS_S) as batch:
+        async with self._collectors.open_batch(status.host, COLLECT_SETTINGS_S) as batch:
             return [*await self._host_checker.check_settings(status, batch), *batch.failures]
 
-    async def read_suspects(self, hosts: Collection[str]) -> list[Finding]:
+    async def read_suspects(self, hosts: Collection[Host]) -> list[Finding]:
         """Return the findings about the settings of some hosts, and about those hosts that are unreachable."""
         status = self._cached_status()
         suspects = [
@@ -162,10 +162,10 @@ class NetworkChecker:
                 if peer.is_local:
                     return await self._check_settings(status)
                 body = await self._rpc.call(peer.name, {"o": "host", "s": True})
-                return decode_findings(body, peer.nickname)
+                return decode_findings(body, peer.host, status)
             return []
 
-        peers = [peer for peer in status.peers if peer.is_reachable and peer.nickname in hosts]
+        peers = [peer for peer in status.peers if peer.is_reachable and peer.host in hosts]
         return [*suspects, *(finding for findings in await gather(read, peers) for finding in findings)]
 
     async def find_absent_containers(self, name: str) -> list[Finding]:
@@ -197,7 +197,7 @@ class NetworkChecker:
                 body = await (
                     self.handle_container_request(request) if peer.is_local else self._rpc.call(peer.name, request)
                 )
-                return decode_findings(body, peer.nickname)
+                return decode_findings(body, peer.host, self._cached_status())
             return []
 
         reachable = [peer for peer in peers if peer.is_reachable]
@@ -210,15 +210,15 @@ class NetworkChecker:
             findings = self._components.check_only_findings()
             about = [finding for finding in findings if finding.container and finding.container.container_id in ids]
             return encode_findings(about)
-        failures = await self._list_runtime_failures(status.nickname)
+        failures = await self._list_runtime_failures(status.host)
         unresponsive = [failure for failure in failures if failure.has_code(codes.RUNTIME_UNRESPONSIVE)]
         if unresponsive or not name:
             return encode_findings(unresponsive)
         containers = await self._inventory.list_containers(includes_stopped=True)
         attached = {endpoint.container_id for endpoint in status.endpoints if endpoint.is_local}
-        return encode_findings([*absent_container_findings(status.nickname, name, containers, attached, failures)])
+        return encode_findings([*absent_container_findings(status.host, name, containers, attached, failures)])
 
-    async def _list_runtime_failures(self, host: str) -> list[Finding]:
+    async def _list_runtime_failures(self, host: Host) -> list[Finding]:
         try:
             return [replace(failure, host=host) for failure in await self._inventory.list_failures()]
         except WeaveError as exc:
@@ -234,7 +234,7 @@ class NetworkChecker:
             is_used = has_running_client(status, await self._query_flow_reports(query))
             return replace(failure, qualifiers=failure.qualifiers - {Qualifier.UNUSED}) if is_used else None
 
-        return [*filter(None, await gather(confirm, await self._list_runtime_failures(status.nickname)))]
+        return [*filter(None, await gather(confirm, await self._list_runtime_failures(status.host)))]
 
     async def _read_component_findings(self) -> Sequence[Finding]:
         """Return the findings of the router's components, but not those of a site's container that is just stopping."""
@@ -248,7 +248,7 @@ class NetworkChecker:
         self, status: RouterStatus, batch: CollectorBatch, *, is_initiator: bool, probes_workloads: bool
     ) -> tuple[list[Finding], list[AddressObservations]]:
         """Return this host's findings. The initiator also probes service IPs and VIPs."""
-        servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
+        servers, host = self._components.virtual_servers() if is_initiator else [], status.host
         addresses: list[AddressObservations] = []
 
         async def probe_path(src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> Sequence[PathCheckResult]:
@@ -287,14 +287,15 @@ class NetworkChecker:
     async def observe_network(self, *, probes_workloads: bool = False) -> NetworkObservations:
         """Collect the observations of all hosts."""
         status, outdated = self._cached_status(), self._list_outdated_hosts()
-        host = status.nickname
+        host = status.host
         local = _LocalResult()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(self._check_initiator, status, local, probes_workloads=probes_workloads))
             remote = await self._query_hosts(status, outdated, probes_workloads=probes_workloads)
         remote_settings = {name: response.settings for name, response in remote.responses.items()}
         all_settings = {**local.settings, **remote_settings}
-        reported = [*local.findings, *(row for response in remote.responses.values() for row in response.findings)]
+        own = [with_workload(finding, status.workloads) for finding in local.findings]
+        reported = [*own, *(row for response in remote.responses.values() for row in response.findings)]
         failing = {*remote.unresponsive, *unreachable_hosts(status), *_hosts_with_link_faults(reported)}
         findings = [
             *reported,
@@ -304,7 +305,7 @@ class NetworkChecker:
             *default_route_findings(status.vip_owners, all_settings),
             *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in remote.unresponsive),
             *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in remote.must_restart),
-            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in sorted(outdated.values())),
+            *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in sorted(outdated)),
         ]
         unused = hosts_possibly_off_on_purpose(status)
         missed = [name for name in unreachable_hosts(status) if name not in unused]
@@ -318,14 +319,14 @@ class NetworkChecker:
         )
 
     async def _check_initiator(self, status: RouterStatus, result: _LocalResult, *, probes_workloads: bool) -> None:
-        async with self._collectors.open_batch(status.nickname, COLLECT_S) as batch:
+        async with self._collectors.open_batch(status.host, COLLECT_S) as batch:
             compared = self._host_checker.start_compared_settings(status, batch)
             scan = batch.start("the hosts' ARP replies", partial(self._host_checker.arp_scan_hosts, status), ())
             denials = batch.start("the denied connections", self._find_denials, ())
             findings, result.addresses = await self._find_local_problems(
                 status, batch, is_initiator=True, probes_workloads=probes_workloads
             )
-            result.settings[status.nickname] = await compared()
+            result.settings[status.host] = await compared()
             result.arp_replies.update(await scan())
             result.findings = [*await denials(), *findings, *batch.failures]
 
@@ -335,43 +336,44 @@ class NetworkChecker:
         return []
 
     async def _query_hosts(
-        self, status: RouterStatus, outdated: Collection[PeerName], *, probes_workloads: bool
+        self, status: RouterStatus, outdated: Collection[Host], *, probes_workloads: bool
     ) -> _RemoteResults:
-        must_restart: list[str] = []
+        must_restart: list[Host] = []
 
-        async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
+        async def query_host(peer: PeerName, nickname: str) -> HostCheckResponse | None:
             try:
-                response = await self._query_host(peer, name, probes_workloads=probes_workloads)
+                response = await self._query_host(Host(peer, nickname), probes_workloads=probes_workloads)
             except* PeerMustRestartError:
-                must_restart.append(name)
+                must_restart.append(Host(peer, nickname))
                 response = None
             return response
 
         peers = (peer for peer in status.peers if peer.is_reachable and not peer.is_local)
-        targets = {peer.nickname: peer.name for peer in peers if peer.name not in outdated}
+        targets = {peer.nickname: peer.name for peer in peers if peer.host not in outdated}
         replies, missing = await call_all_hosts(targets, query_host, TIMEOUT_S + EXTRA_TIMEOUT_S)
-        responses = {name: reply for name, reply in sorted(replies.items()) if reply is not None}
-        return _RemoteResults(responses, sorted(missing), sorted(must_restart))
+        responses = {Host(targets[name], name): reply for name, reply in sorted(replies.items()) if reply is not None}
+        return _RemoteResults(responses, sorted(Host(targets[name], name) for name in missing), sorted(must_restart))
 
-    def _list_outdated_hosts(self) -> dict[PeerName, str]:
+    def _list_outdated_hosts(self) -> list[Host]:
         """Return the older hosts that no handshake has refused: those behind a 4.0.0 router, or in another cluster."""
         meshes = filter(None, (self._mesh, self._mesh.inter_cluster_mesh))
         peers = [peer for mesh in meshes for peer in mesh.core.peers() if peer.reachable and is_too_old(peer.version)]
-        return disambiguate_nicknames({peer.name: peer.nickname for peer in peers}, reachable=())
+        nicknames = disambiguate_nicknames({peer.name: peer.nickname for peer in peers}, reachable=())
+        return [Host(peer, nickname) for peer, nickname in nicknames.items()]
 
-    async def _query_host(self, peer: PeerName, host: str, *, probes_workloads: bool) -> HostCheckResponse:
+    async def _query_host(self, host: Host, *, probes_workloads: bool) -> HostCheckResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
 
         async def extend_deadline() -> None:
-            await self._rpc.call(peer, {"o": "alive"})
+            await self._rpc.call(host.peer, {"o": "alive"})
             scope.deadline += EXTRA_TIMEOUT_S
 
         async with trio.open_nursery() as nursery:
             with trio.fail_after(TIMEOUT_S) as scope:
                 nursery.start_soon(extend_deadline)
-                body = await self._rpc.call(peer, {"o": "host", "p": probes_workloads})
+                body = await self._rpc.call(host.peer, {"o": "host", "p": probes_workloads})
             nursery.cancel_scope.cancel()
-        return HostCheckResponse(decode_findings(body, host), decode_host_settings(body))
+        return HostCheckResponse(decode_findings(body, host, self._cached_status()), decode_host_settings(body))
 
     async def handle_host_request(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
@@ -379,7 +381,7 @@ class NetworkChecker:
         if request.get("s") is True:
             return encode_findings([*await self._check_settings(status), *status.warnings])
         probes_workloads = request.get("p") is True
-        async with self._collectors.open_batch(status.nickname, COLLECT_S) as batch:
+        async with self._collectors.open_batch(status.host, COLLECT_S) as batch:
             compared = self._host_checker.start_compared_settings(status, batch)
             findings, _ = await self._find_local_problems(
                 status, batch, is_initiator=False, probes_workloads=probes_workloads
@@ -391,7 +393,7 @@ class NetworkChecker:
         }
 
 
-def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[str]:
+def _hosts_with_link_faults(findings: Sequence[Finding]) -> set[Host]:
     faults = [
         finding
         for finding in findings

@@ -10,7 +10,7 @@ import trio
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.diagnosis.collectors import list_containers
@@ -81,7 +81,7 @@ class PolicyCoverageChecker:
 
     async def check(self, status: RouterStatus) -> list[Finding]:
         """Return the findings of this host. Other checks report a weave-npc that does not respond."""
-        host = status.nickname
+        host = status.host
         if not await self._npc_client.has_container_policies():
             containers = await list_containers(self._inventory)
             return list(ineffective_label_findings(host, containers, self._list_attachments()))
@@ -123,7 +123,7 @@ class PolicyCoverageChecker:
             if addresses and (ungoverned := select_ungoverned_links(links, governed)):
                 policies = await self._npc_client.list_policy_names_selecting_ip(addresses[0])
                 name = container_display_name(container, names)
-                bypasses = ungoverned_link_findings(status.nickname, name, ungoverned, policies)
+                bypasses = ungoverned_link_findings(status.host, name, ungoverned, policies)
                 findings += [bypass.affecting(container) for bypass in bypasses]
         return findings
 
@@ -143,20 +143,20 @@ class PolicyCoverageChecker:
         labels = public_labels(container.labels, self._selector_keys())
         return await self._npc_client.list_policies_matching_labels(labels)
 
-    async def _check_sidecar(self, host: str, sidecar: RuntimeContainer, owner: RuntimeContainer) -> list[Finding]:
+    async def _check_sidecar(self, host: Host, sidecar: RuntimeContainer, owner: RuntimeContainer) -> list[Finding]:
         intended = await self._list_matching_policies(sidecar)
         enforced = await self._list_matching_policies(owner)
         missed = [policy for policy in intended if policy not in enforced]
         return [sidecar_finding(host, sidecar, owner, missed)] if missed else []
 
-    async def _check_pod_labels(self, host: str, pod: RuntimeContainer) -> list[Finding]:
+    async def _check_pod_labels(self, host: Host, pod: RuntimeContainer) -> list[Finding]:
         if pod.pod_labels is None or pod.pod_labels == pod.labels:
             return []
         immediate = await self._list_matching_policies(replace(pod, labels=pod.pod_labels))
         delayed = [policy for policy in await self._list_matching_policies(pod) if policy not in immediate]
         return list(pod_label_findings(host, pod, delayed))
 
-    async def _check_image_namespace(self, host: str, container: RuntimeContainer) -> list[Finding]:
+    async def _check_image_namespace(self, host: Host, container: RuntimeContainer) -> list[Finding]:
         """Report an image's namespace label, which is ignored unless the container started under an earlier release."""
         inherited = container.inherited_namespace_keys
         actual = namespaces_of(container.labels)
@@ -182,7 +182,7 @@ class PolicyCoverageChecker:
         in_default = await self._npc_client.list_policies_selecting_labels({**labels, NAMESPACE: DEFAULT_NAMESPACE})
         return bool(in_default) and in_default != await self._npc_client.list_policies_selecting_labels(labels)
 
-    async def _check_published_ports(self, host: str, container: RuntimeContainer) -> list[Finding]:
+    async def _check_published_ports(self, host: Host, container: RuntimeContainer) -> list[Finding]:
         ports = sorted({(port.protocol, port.container_port) for port in container.networking.published_ports})
         addresses = [
             address.ip

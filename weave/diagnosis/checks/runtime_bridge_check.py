@@ -36,7 +36,7 @@ class RuntimeBridgeChecker:
             container = RoutedContainer(interface.bridge, source, gateway, ports.get(interface.container, ()))
             by_bridge.setdefault(interface.bridge, []).append(container)
         findings = await trio.to_thread.run_sync(_read_and_evaluate, by_bridge)
-        return [replace(finding, host=status.nickname) for finding in findings]
+        return [replace(finding, host=status.host) for finding in findings]
 
     async def _list_published_ports(self) -> Mapping[str, Sequence[PublishedPort]]:
         """Return the published ports by container ID."""

@@ -14,7 +14,8 @@ from itertools import chain, compress, zip_longest
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
+from weave.api.diagnosis.subjects import with_workload
 from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.diagnosis.checks.vip_check import probe_virtual_servers
 from weave.diagnosis.findings.sites import (
@@ -54,7 +55,7 @@ class Visits:
 
     probes: list[IngressProbe] = field(default_factory=list)
     finished: trio.Event = field(default_factory=trio.Event)
-    _answered: set[tuple[str, str, str]] = field(default_factory=set)
+    _answered: set[tuple[Host, str, str]] = field(default_factory=set)
 
     def finish(self, probes: list[IngressProbe]) -> None:
         """Record the results of all hosts."""
@@ -84,13 +85,15 @@ async def observe_sites(
         probed = [outcomes[path] for path in paths[name] if path in outcomes]
         untested = [outcome for outcome in probed if isinstance(outcome, Finding)]
         connections = [outcome for outcome in probed if isinstance(outcome, ConnectionObservations)]
+        workloads = {id_: status.workloads[id_] for row in rows if (id_ := row["ContainerID"]) in status.workloads}
         findings = [
-            qualify_site_outage(finding, rows, status.drained_hosts) for finding in backend_findings(name, rows)
+            with_workload(qualify_site_outage(finding, rows, status.drained_hosts), workloads)
+            for finding in backend_findings(name, rows, status.find_host)
         ]
         findings += untested
         if not probed and not all(visits.covers(status, path) for path in paths[name]):
             findings.append(codes.SITE_NOT_PROBED.finding(name=name))
-        sites.append(SiteObservations(name, findings, connections, starting_ips=starting))
+        sites.append(SiteObservations(name, findings, connections, starting_ips=starting, workloads=workloads))
     return sites
 
 
@@ -158,7 +161,7 @@ async def _probe_path(
             probed = ProbedPaths([await checker.probe_and_trace(src, dst, flows, flows)])
         except WeaveError as exc:
             return codes.ADDRESS_NOT_TESTED.finding(target=target, error=exc)
-        return ConnectionObservations(src.user_argument, dst.user_argument, status.nickname, probed)
+        return ConnectionObservations(src.user_argument, dst.user_argument, status.host, probed)
     return codes.ADDRESS_TIMED_OUT.finding(
         target=target, deadline_s=DEADLINE_S, sender=src.address, address=dst.address
     )

@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import NO_HOST, Finding
 from weave.controllers.component import ComponentRegistry
 from weave.diagnosis.collectors import MAX_SAMPLE, sample_containers
 from weave.diagnosis.findings.containers import containers_by_ip, spoofing_findings
@@ -63,13 +63,13 @@ class TrafficChecker:
             return await self._check_source(status, src, await self._read_connections(src))
 
         local = [row for row in status.endpoints if row.is_local and row.addresses and not row.is_host]
-        sampled, notes = sample_containers(status.nickname, "the traffic", local)
+        sampled, notes = sample_containers(status.host, "the traffic", local)
         sources = [named_endpoint_at(status, row.addresses[0].ip) for row in sampled]
         groups = [*await gather(check, [src for src in sources if src.is_local]), notes]
         sample = CounterSample.of(await trio.to_thread.run_sync(kernel.read_counters), trio.current_time())
         self._host_counters = self._host_counters.with_sample(sample)
         groups.append(drop_counter_findings(status.nickname, HOST_DROP_COUNTERS, sample, self._host_counters.baseline))
-        return [replace(finding, host=status.nickname) for findings in groups for finding in findings]
+        return [replace(finding, host=status.host) for findings in groups for finding in findings]
 
     async def check_path(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
@@ -147,7 +147,9 @@ class TrafficChecker:
             return []
         captured = await trio.to_thread.run_sync(frames.capture_spoofed_sources, {port: assigned[port]})
         if spoofed := [source for source in captured if source.address is not None and not source.is_arp_reply]:
-            return [*spoofing_findings("", spoofed, self._reader.container_names_by_veth(), containers_by_ip(status))]
+            return [
+                *spoofing_findings(NO_HOST, spoofed, self._reader.container_names_by_veth(), containers_by_ip(status))
+            ]
         if src.is_forwarder or await self._reader.run_in_endpoint_netns(src, traffic.may_masquerade):
             return []
         return [codes.FORWARDS_WITHOUT_SNAT.finding(container=src.display_name)]

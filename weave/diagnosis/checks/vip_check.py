@@ -29,7 +29,7 @@ async def probe_virtual_servers(
 
     Return the probes, and the findings about the addresses that could not be probed.
     """
-    host = status.nickname
+    host = status.host
 
     async def probe(job: tuple[TraceEndpoint, TraceEndpoint, str]) -> AddressObservations | Finding:
         src, dst, what = job
@@ -60,7 +60,7 @@ def _virtual_server_paths_to_probe(
         (server for server in servers if not server.is_clusterset_ip), key=lambda server: not server.is_external_ip
     ):
         dst = TraceEndpoint(str(server.address), server.address, None, server)
-        bridge = find_bridge_endpoint(status, status.nickname, dst)
+        bridge = find_bridge_endpoint(status, status.host, dst)
         if server.backends and server.is_external_ip and not server.restricts_source_ranges:
             yield (
                 TraceEndpoint(LAN, ip_address(bytes(len(server.address.packed))), None),

@@ -8,7 +8,7 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.checks.vip_check import DEADLINE_S, MAX_ADDRESSES
 from weave.diagnosis.egress.gateway import handle_gateway_request, has_default_route, read_snat_source
@@ -60,13 +60,11 @@ class EgressChecker:
         jobs = _list_local_clients(status)
         groups = await gather(lambda job: self._check_rule(status, *job), jobs[:MAX_ADDRESSES])
         if len(jobs) > MAX_ADDRESSES:
-            groups.append(
-                [codes.TOO_MANY_ADDRESSES.finding(status.nickname, max_addresses=MAX_ADDRESSES, count=len(jobs))]
-            )
+            groups.append([codes.TOO_MANY_ADDRESSES.finding(status.host, max_addresses=MAX_ADDRESSES, count=len(jobs))])
         return [finding for findings in groups for finding in findings]
 
     async def _check_rule(self, status: RouterStatus, rule: EgressIp, clients: list[TraceEndpoint]) -> list[Finding]:
-        host, target, source = status.nickname, describe_rule(rule), clients[0].display_name
+        host, target, source = status.host, describe_rule(rule), clients[0].display_name
         if not rule.owner:  # the VIP controller reports an egress IP without an owner
             return [codes.EGRESS_GATEWAY_DOWN.finding(host, via_host=rule.via_host)] if rule.via_host else []
         # A rule with --via covers IPv6 without being asked to, and clients fall back to IPv4.
@@ -101,7 +99,7 @@ class EgressChecker:
             return await self._check_return_path(status, src, dst, flow)
         if not self._reader.is_attached(src):
             raise UntestableRuleError(f"{src.display_name} has stopped")
-        fault = locate_egress_fault(rule, src, probes, f"{flow.display_name} to {dst.address}")
+        fault = locate_egress_fault(status, rule, src, probes, f"{flow.display_name} to {dst.address}")
         trace = await self._tracer.trace_both_directions(status, src, dst, flow)
         if not probes.has_left_client and any(step.has_code(*PORT_RULES) for step in trace.directions[0].steps):
             raise UntestableRuleError(f"the firewall in {src.display_name} drops the probes", is_harmless=False)
@@ -175,7 +173,7 @@ class EgressChecker:
     async def _send_probes(
         self, status: RouterStatus, gateway: Peer, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> EgressProbes:
-        bridge = find_bridge_endpoint(status, gateway.nickname, src)
+        bridge = find_bridge_endpoint(status, gateway.host, src)
         sent, ports = await self._prober.probe_through_gateway(src, bridge, dst.address, flow)
         snat = await self._call(status, gateway, {"o": "snat", "f": src.address.packed, "m": [*ports]})
         return EgressProbes(
@@ -215,7 +213,7 @@ def _has_ipv4_clients(rule: EgressIp) -> bool:
     return any(ip_address(ip).version == 4 for ip in rule.client_ips)
 
 
-def _find_cause(trace: TwoWayTrace, host: str) -> Finding | None:
+def _find_cause(trace: TwoWayTrace, host: Host) -> Finding | None:
     """Return the first faulty setting on the host at which the probes have failed."""
     steps = [step for direction in trace.directions if direction.host == host for step in direction.steps]
     causes = [step for step in list_faults(steps) if step.category != "names"]

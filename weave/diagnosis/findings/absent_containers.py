@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.diagnosis.findings import ContainerRef, Finding, Host
 from weave.api.monitoring.workloads import compose_workload_of
 from weave.diagnosis.findings.policy_coverage import list_containers_outside_weave
 from weave.model.containers.labels import compose_service_of
@@ -12,7 +12,7 @@ from weave.model.containers.runtime_containers import RuntimeContainer
 
 
 def absent_container_findings(
-    host: str,
+    host: Host,
     name: str,
     containers: Sequence[RuntimeContainer],
     attached_ids: Collection[str],

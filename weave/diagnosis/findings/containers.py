@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.api.text.ids import SHORT_CHARACTERS
 from weave.api.traffic.via import FORWARDER_PREFIX
@@ -25,7 +25,7 @@ CONFIRMED_ONLY_BY_PROBES = (
 
 
 def unread_container_findings(
-    host: str, names: Mapping[str, str], errors: Mapping[str, str], without_netns: Collection[str]
+    host: Host, names: Mapping[str, str], errors: Mapping[str, str], without_netns: Collection[str]
 ) -> Iterator[Finding]:
     """Yield a warning for the containers with an error, and a note for those whose network namespace is unknown."""
 
@@ -46,7 +46,7 @@ def downgrade_unprobed_errors(findings: Iterable[Finding]) -> Iterator[Finding]:
 
 
 def container_findings(
-    host: str,
+    host: Host,
     containers: Iterable[ContainerFacts],
     owners: Mapping[str, str],
     *,
@@ -124,7 +124,7 @@ def is_arp_flux(source: SpoofedSource, interfaces: Sequence[ContainerFacts]) -> 
 
 
 def spoofing_findings(
-    host: str, sources: Iterable[SpoofedSource], display_names: Mapping[str, str], owners: Mapping[str, str]
+    host: Host, sources: Iterable[SpoofedSource], display_names: Mapping[str, str], owners: Mapping[str, str]
 ) -> Iterator[Finding]:
     """Yield a finding for each spoofed source. `display_names` maps each bridge port to its container's name."""
     for source in sources:
@@ -137,7 +137,7 @@ def spoofing_findings(
         yield codes.SPOOFED_ADDRESS.finding(host, container=display_name, address=source.address, status=status)
 
 
-def _interface_findings(host: str, container: ContainerFacts, mtu: int, *, is_guarded: bool) -> Iterator[Finding]:
+def _interface_findings(host: Host, container: ContainerFacts, mtu: int, *, is_guarded: bool) -> Iterator[Finding]:
 
     name, inside, (port, port_mtu) = container.interface, container.interface_state, container.host_veth_name_and_mtu
     if not inside.is_up:
@@ -186,7 +186,7 @@ def _interface_findings(host: str, container: ContainerFacts, mtu: int, *, is_gu
         ).qualified_if(is_optional, Qualifier.UNUSED)
 
 
-def _unassigned_address_finding(host: str, container: ContainerFacts, address: IPInterface, owner: str) -> Finding:
+def _unassigned_address_finding(host: Host, container: ContainerFacts, address: IPInterface, owner: str) -> Finding:
     """Return the finding for a container that uses an address not assigned to it. `owner` is the assignee, if any."""
     subnet = next((assigned.network for assigned in container.addresses if address.ip in assigned.network), None)
     if container.interface_state.uses_temporary_addresses and address.version == 6 and subnet is not None:
@@ -212,7 +212,7 @@ def _unassigned_address_finding(host: str, container: ContainerFacts, address: I
     )
 
 
-def stuck_recv_queue_finding(host: str, container: str, listener: ListeningSocket) -> Finding:
+def stuck_recv_queue_finding(host: Host, container: str, listener: ListeningSocket) -> Finding:
     """Return the finding for a server that has stopped accepting connections, or reading requests or datagrams.
 
     A slow server also leaves connections in its queue, so the finding is an error only if a client has given up.

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.diagnosis.findings import ContainerRef, Finding, Host
 from weave.api.monitoring.flows import INVALID_PACKET, FlowReport
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.status import RouterStatus
@@ -56,8 +56,8 @@ class UsedServer:
     """A TCP port of a workload, a container or an address that a client has connected to."""
 
     name: str
-    host: str
-    """The host on which the server last ran; empty for an external server."""
+    host: Host
+    """The host on which the server last ran; `NO_HOST` for an external server."""
     flows: Sequence[FlowReport]
     """The latest first."""
     own_flows: Sequence[FlowReport]
@@ -105,10 +105,10 @@ def list_used_servers(status: RouterStatus, client: ContainerRef, flows: Iterabl
         name = server.get("Workload") or workloads.get(server["ContainerID"]) or server["Name"]
         if name != client.workload:
             groups.setdefault((name, flow["Port"]), []).append(flow)
-    hosts = {row.container_id: row.nickname for row in status.endpoints if not row.is_host}  # a flow has no peer name
+    hosts = {row.container_id: row.host for row in status.endpoints if not row.is_host}  # a flow has no peer name
     servers = []
     for (name, _), group in groups.items():
-        host = hosts.get(group[0]["To"]["ContainerID"], group[0]["To"]["NickName"])
+        host = hosts.get(group[0]["To"]["ContainerID"]) or status.find_host(group[0]["To"]["NickName"])
         own_flows = [flow for flow in group if flow["From"]["ContainerID"] == client.container_id]
         servers.append(UsedServer(name, host, group, own_flows))
     return servers
@@ -136,11 +136,11 @@ def find_shadowed_service(status: RouterStatus, client: ContainerRef, server: Us
     return service if own != server.name and any(row.workload == own for row in status.endpoints) else ""
 
 
-def denial_finding(server: UsedServer) -> Finding:
+def denial_finding(status: RouterStatus, server: UsedServer) -> Finding:
     """Return the finding for a server that `is_denied`."""
     flow = server.own_flows[0]
     return codes.POLICY_DENIES.finding(
-        flow["Host"],
+        status.find_host(flow["Host"]),
         flow=server.port,
         direction="the connection",
         error=flow["Policy"] or "no policy allows it",
@@ -148,7 +148,7 @@ def denial_finding(server: UsedServer) -> Finding:
     )
 
 
-def unready_server_findings(server: UsedServer, host: str, unready: Unready | None) -> list[Finding]:
+def unready_server_findings(server: UsedServer, host: Host, unready: Unready | None) -> list[Finding]:
     """Return a finding if the runtime knows that a server does not work. Its kernel may still accept connections."""
     if unready is None:
         return []

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from shlex import quote
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, NameLookup, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, NameLookup, Qualifier
 from weave.defaults import EXTERN_OWNER_ID
 from weave.diagnosis.facts import DOCKER_DNS, RouteLookup
 from weave.diagnosis.findings.hosts.host import local_underlay_ips
@@ -353,7 +353,7 @@ def _explain_weave_dns_failure(
 
 
 def host_resolver_findings(
-    host: str, name: str, address: IPAddress, steps: Sequence[Finding], *, is_resolved: bool
+    host: Host, name: str, address: IPAddress, steps: Sequence[Finding], *, is_resolved: bool
 ) -> list[Finding]:
     """Return the steps of a host's lookup of a weave name. The fixes for a container's resolver do not apply."""
     if is_resolved or any(step.has_code(codes.DNS_NOT_CHECKED) for step in steps):
@@ -443,7 +443,7 @@ def are_all_unresponsive(responses: Sequence[DnsResponse]) -> bool:
 
 
 def upstream_dns_findings(
-    host: str, responses: Sequence[DnsResponse], *, are_clients_failing: bool = False
+    host: Host, responses: Sequence[DnsResponse], *, are_clients_failing: bool = False
 ) -> Iterator[Finding]:
     """Yield a finding for each upstream DNS server that is down or slow, or if none resolves public names.
 
@@ -511,7 +511,7 @@ def stale_record_findings(status: RouterStatus, service_ips: Collection[str]) ->
         if is_suspect and any(ip_address(record.ip) in ipam.range for ipam in status.ipam_statuses):
             owner = record.ip if record.container_id == EXTERN_OWNER_ID else f"{record.ip} {quote(record.container_id)}"
             yield codes.DNS_RECORD_STALE.finding(
-                status.nickname, name=record.hostname.rstrip("."), address=record.ip, owner=owner
+                status.host, name=record.hostname.rstrip("."), address=record.ip, owner=owner
             )
 
 

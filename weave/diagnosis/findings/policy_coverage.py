@@ -6,7 +6,7 @@ from typing import Any
 
 from weave.api import codes
 from weave.api.control import ContainerAttachment
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.api.diagnosis.ignored_labels import find_ignored_keys, ignored_label_finding
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.status import RouterStatus
@@ -38,7 +38,7 @@ def select_ungoverned_links(links: Iterable[NetworkDevice], governed_names: Coll
 
 
 def ungoverned_link_findings(
-    host: str, container: str, links: Iterable[NetworkDevice], policies: Sequence[str]
+    host: Host, container: str, links: Iterable[NetworkDevice], policies: Sequence[str]
 ) -> Iterator[Finding]:
     """Yield a finding for each ungoverned interface of a container, if any of `policies` selects the container."""
     for link in links if policies else ():
@@ -72,7 +72,7 @@ def list_containers_outside_weave(
             yield container, f"the network{'s' * (len(names) > 1)} {abbreviate_list(names, MAX_LISTED)}"
 
 
-def outside_weave_finding(host: str, container: RuntimeContainer, networks: str, policies: Sequence[str]) -> Finding:
+def outside_weave_finding(host: Host, container: RuntimeContainer, networks: str, policies: Sequence[str]) -> Finding:
     """Return the finding for a container that `policies` select, but that has no weave interface."""
     return codes.POLICY_NOT_ENFORCED.finding(
         host, container=container.name, networks=networks, policies=abbreviate_list(policies, MAX_LISTED)
@@ -89,14 +89,14 @@ def list_sidecars(
             yield container, owner
 
 
-def sidecar_finding(host: str, sidecar: RuntimeContainer, owner: RuntimeContainer, policies: Sequence[str]) -> Finding:
+def sidecar_finding(host: Host, sidecar: RuntimeContainer, owner: RuntimeContainer, policies: Sequence[str]) -> Finding:
     """Return the finding for `policies` that select a sidecar, but not the owner of its network namespace."""
     return codes.POLICY_MISSES_SHARED_NETNS.finding(
         host, container=sidecar.name, owner=owner.name, policies=abbreviate_list(policies, MAX_LISTED)
     ).affecting(sidecar.container_id)
 
 
-def pod_label_findings(host: str, pod: RuntimeContainer, policies: Sequence[str]) -> Iterator[Finding]:
+def pod_label_findings(host: Host, pod: RuntimeContainer, policies: Sequence[str]) -> Iterator[Finding]:
     """Yield a finding for the `policies` and policy labels that apply to a Podman pod only through its containers."""
     labels = read_policy_labels(pod.labels).keys() - read_policy_labels(pod.pod_labels or {}).keys()
     if names := [*policies, *sorted(labels)]:
@@ -104,7 +104,7 @@ def pod_label_findings(host: str, pod: RuntimeContainer, policies: Sequence[str]
 
 
 def ineffective_label_findings(
-    host: str, containers: Sequence[RuntimeContainer], attachments: Sequence[ContainerAttachment]
+    host: Host, containers: Sequence[RuntimeContainer], attachments: Sequence[ContainerAttachment]
 ) -> Iterator[Finding]:
     """Yield a finding for each policy label that the container's weave interface does not have, mistyped or not."""
     in_force: dict[str, dict[str, str]] = {}
@@ -129,7 +129,7 @@ def ineffective_label_findings(
 
 
 def _label_findings(
-    host: str, container: RuntimeContainer, in_force: Mapping[str, str], reason: str
+    host: Host, container: RuntimeContainer, in_force: Mapping[str, str], reason: str
 ) -> Iterator[Finding]:
     for label, text in read_policy_labels(container.labels).items():
         if in_force.get(label) != text:
@@ -145,7 +145,7 @@ def denied_named_client_finding(
     """Return the warning for an entry of weave-npc's response to `GET /policy/named`."""
     client = named_endpoint_at(status, ip_address(denial["client"]))
     finding = codes.POLICY_DENIES.finding(
-        status.nickname,
+        status.host,
         flow=f"{flows[0]} from {client.display_name} to {server.display_name}",
         direction=denial["direction"],
         error=denial["policy"],
@@ -156,7 +156,7 @@ def denied_named_client_finding(
     return replace(finding, evidence=evidence).qualified(Qualifier.UNCONFIRMED)
 
 
-def closed_port_finding(host: str, container: RuntimeContainer, closed: Mapping[str, Any]) -> Finding:
+def closed_port_finding(host: Host, container: RuntimeContainer, closed: Mapping[str, Any]) -> Finding:
     """Return the note for an entry of weave-npc's response to `GET /policy/closed`."""
     mappings = {
         f"{port.host_port}:{port.container_port}/{port.protocol}": None

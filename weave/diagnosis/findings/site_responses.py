@@ -17,7 +17,7 @@ from typing import NamedTuple
 from urllib.parse import quote, urljoin, urlsplit
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.findings import ContainerRef, Finding, Host, Qualifier
 from weave.api.diagnosis.site_proxies import LocalProxy, ProxiedSite
 from weave.api.traffic.sites import PROVIDER_URL, normalise_host_name
 from weave.model.addresses import IPAddress
@@ -166,7 +166,7 @@ class DirectResponse(NamedTuple):
     """The response of a backend or a login server to a request from the proxy's network namespace."""
 
     backend: str
-    host: str
+    host: Host
     response: HttpResponse
     container: ContainerRef | None = None
 

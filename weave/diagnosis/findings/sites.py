@@ -1,12 +1,14 @@
 """Evaluate the backends of a site, for plain `weave check` and for `weave check HOSTNAME`. No I/O."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.findings import ContainerRef, Finding, Host, Qualifier, Subject
 from weave.api.traffic.sites import BackendState, SiteBackendReport, SiteReport, SitesReport
+from weave.diagnosis.findings.dependencies import PROXY_FAULTS
+from weave.diagnosis.observations import IngressProbe
 from weave.diagnosis.status import RouterStatus
 from weave.model.addresses import IPAddress, ip_address
 
@@ -36,7 +38,9 @@ def list_site_paths(backends: Sequence[SiteBackendReport]) -> list[SitePath]:
     ]
 
 
-def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_proxy: bool = True) -> Iterator[Finding]:
+def backend_findings(
+    name: str, backends: Sequence[SiteBackendReport], find_host: Callable[[str], Host], *, has_proxy: bool = True
+) -> Iterator[Finding]:
     """Yield the findings that follow from the states of a site's backends."""
     up = [row for row in backends if row["State"] == BackendState.UP]
     if not up:
@@ -52,7 +56,7 @@ def backend_findings(name: str, backends: Sequence[SiteBackendReport], *, has_pr
     for row in backends:
         if row["State"] in (*FAILING_STATES, BackendState.UNREACHABLE):
             down = codes.SITE_BACKEND_DOWN.finding(
-                row["NickName"], container=row["Container"], name=name, state=row["State"]
+                find_host(row["NickName"]), container=row["Container"], name=name, state=row["State"]
             )
             yield replace(down, container=_container_of(row) if row["State"] in FAILING_STATES else None)
 
@@ -78,7 +82,7 @@ def listed_site_findings(report: SitesReport) -> Iterator[Finding]:
     """Yield the findings about the backends of all sites for `weave sites`, which already says if no proxy runs."""
     has_proxy = any(proxy["Hosts"] for proxy in report["Proxies"])
     for name, backends in group_backends_by_site(report["Sites"]).items():
-        for finding in backend_findings(name, backends):
+        for finding in backend_findings(name, backends, Host.named):
             if has_proxy or not finding.has_code(codes.SITE_WITHOUT_PROXY):
                 yield qualify_site_outage(finding, backends, ())
 
@@ -92,6 +96,16 @@ def qualify_site_outage(
     is_starting = any(row["State"] == BackendState.STARTING for row in backends)
     is_drained = all(row["State"] == BackendState.DRAINING or row["NickName"] in drained_hosts for row in backends)
     return outage.qualified_if(is_starting, Qualifier.STARTING).qualified_if(is_drained, Qualifier.STOPPED)
+
+
+def attribute_to_site(probe: IngressProbe) -> IngressProbe:
+    """Make the site the subject of a failed visit, unless a server or the whole proxy has failed."""
+    if probe.fault is None or not probe.proxy:
+        return probe
+    fault = replace(probe.fault, sites=frozenset({probe.target}))
+    if fault.container is None and not fault.has_code(*PROXY_FAULTS):
+        fault = replace(fault, workload=Subject.of_site(probe.target))
+    return replace(probe, fault=fault)
 
 
 def list_proxy_ips(status: RouterStatus, name: str) -> set[IPAddress]:

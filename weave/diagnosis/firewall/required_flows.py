@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, Host, Qualifier
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, MODE_WIREGUARD, PLAIN, LinkCondition
 from weave.diagnosis.categories import LIMIT
 from weave.diagnosis.facts import RouteLookup
@@ -47,7 +47,7 @@ class RequiredFlow:
     oif: str = ""
     last_port: int = 0
     """The last port of the range that the fix opens; 0 for a single port."""
-    other_host: str = ""
+    other_host: Host = NO_HOST
     """The other host, if the packet belongs to a link."""
     container: str = ""
     """The container whose firewall the packet passes; empty for the host's firewall."""
@@ -210,7 +210,7 @@ def tunnel_flows(
     link: PeerLink, remote: IPAddress, route: RouteLookup, port: int, vxlan_port: int
 ) -> Iterator[RequiredFlow]:
     """Yield the UDP flows of a link, in both directions. A link that fell back from VXLAN to sleeve needs both."""
-    is_sleeve, peer = link.mode == MODE_SLEEVE, link.nickname
+    is_sleeve, peer = link.mode == MODE_SLEEVE, link.host
     local = route.source or int_to_address(remote.version, 0)
     tunnels = [(MODE_SLEEVE, port)] if is_sleeve else []
     if link.mode in PLAIN or (is_sleeve and LinkCondition.VXLAN_FAILED in link.condition_codes):
@@ -250,7 +250,7 @@ def wireguard_flows(link: PeerLink, local_peer: str, vxlan_port: int) -> Iterato
         "" if is_in_use else f", so the link has fallen back to {link.mode}",
         is_in_use,
         iif=WIREGUARD_DEVICE,
-        other_host=link.nickname,
+        other_host=link.host,
         is_observed_to_pass=is_in_use,
     )
     yield inbound

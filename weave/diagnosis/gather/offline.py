@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from weave.api.diagnosis.findings import Host
 from weave.diagnosis.facts import HostFacts
 from weave.diagnosis.findings.hosts.offline import status_without_router
 from weave.diagnosis.gather import kernel
@@ -16,7 +17,7 @@ TUNNEL = "vxlan-"
 """The name prefix of the VXLAN interfaces, which are ports of the weave bridge."""
 
 
-def read_host_state(host: str, state_directory: Path) -> tuple[RouterStatus, HostFacts]:
+def read_host_state(host: Host, state_directory: Path) -> tuple[RouterStatus, HostFacts]:
     """Read the kernel's state; return a substitute for the router's status report, and the facts about this host."""
     with Netlink() as netlink:
         links = inspection.list_links(netlink)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address
 from struct import Struct
 
+from weave.api.diagnosis.findings import Host
 from weave.diagnosis.facts import ArpReplies, GatewayArpReplies, TcAndXfrmState
 from weave.diagnosis.gather.frames import receive_frames
 from weave.diagnosis.gather.kernel import device_mtus, is_neighbour_unresolved, query_route, read_links
@@ -63,12 +64,12 @@ def nic_macs() -> tuple[str, ...]:
     )
 
 
-def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict[str, ArpReplies]:
+def arp_scan(hosts: Mapping[Host, IPAddress], me: Host, unused: IPAddress) -> dict[Host, ArpReplies]:
     """Return the MACs that answer ARP requests for each on-link host's address, and for this host's address.
 
     Only proxy ARP answers for the address `unused`, unless that address is on-link.
     """
-    replies_by_host: dict[str, ArpReplies] = {}
+    replies_by_host: dict[Host, ArpReplies] = {}
     with Netlink() as netlink:
         addresses = inspection.list_addresses(netlink)
     links = {link.index: link for link in read_links()}

@@ -9,8 +9,9 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
+from weave.api.diagnosis.findings import Finding, FindingType, Host, Qualifier
 from weave.api.diagnosis.site_proxies import LocalProxy
+from weave.api.diagnosis.subjects import with_workload
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.rpc import Body, RpcChannel
@@ -19,7 +20,7 @@ from weave.diagnosis.collectors import list_containers
 from weave.diagnosis.findings.dependencies import PROXY_FAULTS
 from weave.diagnosis.findings.hosts.host import EXTERNAL, hosts_by_underlay_ip, local_underlay_ips
 from weave.diagnosis.findings.site_responses import HTTP_PORT, HTTPS_PORT, EntryPoint
-from weave.diagnosis.findings.sites import list_proxy_ips
+from weave.diagnosis.findings.sites import attribute_to_site, list_proxy_ips
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.gather.interfaces import read_host_addresses
 from weave.diagnosis.ingress import frontends, messages
@@ -92,10 +93,10 @@ class IngressChecker:
         known = _list_ingress_hosts(self.status(), site)
 
         async def query(peer: Peer) -> list[IngressProbe]:
-            return await self._query(Scope(site), peer, is_expected=peer.nickname in known)
+            return await self._query(Scope(site), peer, is_expected=peer.host in known)
 
         peers = [peer for peer in self.status().peers if peer.is_reachable]
-        return [probe for probes in await gather(query, peers) for probe in probes]
+        return [attribute_to_site(probe) for probes in await gather(query, peers) for probe in probes]
 
     async def observe_port(self, source: str, destination: str, flow: TracedFlow) -> ConnectionObservations | None:
         """Probe a host's port for that host or for an external client; None if no such port is published."""
@@ -104,9 +105,9 @@ class IngressChecker:
             return None
         address = parse_address(destination)
         is_own = any(own.ip == address for own in read_host_addresses())
-        host = status.nickname if is_own else hosts_by_underlay_ip(status).get(address)
+        host = status.host if is_own else hosts_by_underlay_ip(status).get(address)
         is_local = is_own and source in (THIS_HOST, status.nickname)
-        peer = next((peer for peer in status.peers if peer.is_reachable and peer.nickname == host), None)
+        peer = next((peer for peer in status.peers if peer.is_reachable and peer.host == host), None)
         if peer is None or not (is_local or (is_external_source(status, source) and not address.is_loopback)):
             return None
         frontend = join_host_port(str(address), flow.port)
@@ -116,10 +117,10 @@ class IngressChecker:
         reason = probes[0].untested_reason
         if not is_local and (source != LAN or flow.protocol != "tcp"):
             reason = reason or f"the port works for a host, but weave cannot send from {source}"
-        untested = [codes.ADDRESS_NOT_TESTED.finding(peer.nickname, target=frontend, error=reason)] if reason else []
+        untested = [codes.ADDRESS_NOT_TESTED.finding(peer.host, target=frontend, error=reason)] if reason else []
         findings = [probe.fault for probe in probes if probe.fault] or untested
         return ConnectionObservations(
-            source, frontend, peer.nickname, findings=findings, is_published_port_open=not findings
+            source, frontend, peer.host, findings=findings, is_published_port_open=not findings
         )
 
     async def handle_request(self, request: Body) -> Mapping[str, Plain]:
@@ -134,8 +135,8 @@ class IngressChecker:
             await self.calls.call(peer.name, {"o": "alive"})
             timeout.deadline, is_expected = timeout.deadline + DEADLINE_S, True
             response = await self.calls.call(peer.name, messages.encode_scope(scope))
-            return messages.decode_ingress_probes(response, peer.nickname)
-        untested = IngressProbe(peer.nickname, ALL_TARGETS, untested_reason="the router did not respond")
+            return messages.decode_ingress_probes(response, peer.host, self.status())
+        untested = IngressProbe(peer.host, ALL_TARGETS, untested_reason="the router did not respond")
         return [untested] if is_expected else []
 
     async def _probe_locally(self, scope: Scope) -> list[IngressProbe]:
@@ -156,7 +157,7 @@ class IngressChecker:
             async with site_slots if job.proxy_id else port_slots:
                 if trio.current_time() > started_at + LAST_START_S:
                     return _report_unread(codes.HOST_CHECK_TIMED_OUT, status, job.target, messages.LIMIT_REACHED)
-                probe = await _run_until(job, status.nickname, started_at + DEADLINE_S)
+                probe = await _run_until(job, status.host, started_at + DEADLINE_S)
             if probe.fault is None:
                 return probe
             # A check of one target excuses only an application that answers, and may still be initialising.
@@ -165,7 +166,8 @@ class IngressChecker:
             needed = job.containers[:MAX_STARTUP_QUERIES] if may_be_starting and not is_before_container else ()
             fault = probe.fault.qualified_if(any(await gather(self.startup.is_starting, needed)), Qualifier.STARTING)
             fault = fault.affecting(*_list_affected_ids(status, job, fault))
-            return replace(probe, fault=replace(fault, host=fault.host or status.nickname))
+            fault = replace(fault, host=fault.host or status.host)
+            return replace(probe, fault=with_workload(fault, status.workloads))
 
         return await gather(run, jobs)
 
@@ -225,7 +227,7 @@ class IngressChecker:
         async def report_closed() -> IngressProbe:
             fault = codes.SITE_PROXY_CLOSED.finding(proxy=proxy.name)
             return IngressProbe(
-                status.nickname, proxy.name, fault=fault.qualified_if(may_have_clients, Qualifier.UNCONFIRMED)
+                status.host, proxy.name, fault=fault.qualified_if(may_have_clients, Qualifier.UNCONFIRMED)
             )
 
         sites = [site for site in proxy.sites if scope.site in ("", site.name)]
@@ -241,7 +243,7 @@ class IngressChecker:
 
 
 def _report_unread(kind: FindingType, status: RouterStatus, target: str, error: object) -> IngressProbe:
-    return IngressProbe(status.nickname, target, fault=kind.finding(status.nickname, what=target, error=error))
+    return IngressProbe(status.host, target, fault=kind.finding(status.host, what=target, error=error))
 
 
 def _list_affected_ids(status: RouterStatus, job: Job, fault: Finding) -> set[str]:
@@ -252,7 +254,7 @@ def _list_affected_ids(status: RouterStatus, job: Job, fault: Finding) -> set[st
     return {container.container_id for container in containers if container is not None} - {job.proxy_id}
 
 
-async def _run_until(job: Job, host: str, deadline: float) -> IngressProbe:
+async def _run_until(job: Job, host: Host, deadline: float) -> IngressProbe:
     error: BaseException | str = f"the probes did not finish in {DEADLINE_S:g} s"
     with trio.move_on_at(deadline):
         try:
@@ -274,11 +276,11 @@ def _choose_host_ip(status: RouterStatus) -> IPAddress:
     return next((ip for ip in preferred if ip and ip in usable), LOOPBACK)
 
 
-def _list_ingress_hosts(status: RouterStatus, site: str) -> set[str]:
+def _list_ingress_hosts(status: RouterStatus, site: str) -> set[Host]:
     """Return the hosts that run a proxy, or publish a service. With `site`, return only those that the site uses."""
     proxy_ips = list_proxy_ips(status, site)
     hosts = {endpoint_at(status, address).host for address in proxy_ips}
     for service in frontends.list_services(status):
         if not site or any(ip_address(row["Address"]) in proxy_ips for row in service["Backends"]):
-            hosts.update(service.get("Publish", ()))
+            hosts.update(map(status.find_host, service.get("Publish", ())))
     return hosts

@@ -148,7 +148,7 @@ class PortProber:
     async def _follow(self, port: HostPort, target: IPAddress, send: Send, *, is_proxied: bool) -> IngressProbe | None:
         """Find the hop at which this host's connections end; None if they pass now."""
         backend = self._find_backend(port, target)
-        bridge = find_bridge_endpoint(self.status, self.status.nickname, backend)
+        bridge = find_bridge_endpoint(self.status, self.status.host, backend)
         if is_proxied and await self._is_denied(port, target, None):
             return self._untested(port, DENIED)
         if bridge and not backend.is_local and await self._is_denied(port, target, bridge.address):
@@ -389,7 +389,7 @@ class PortProber:
 
     def _result(self, port: HostPort, fault: Finding | None = None) -> IngressProbe:
         sites = self.sites_by_port.get(port.frontend, frozenset())
-        return IngressProbe(self.status.nickname, str(port), fault=fault and replace(fault, sites=sites))
+        return IngressProbe(self.status.host, str(port), fault=fault and replace(fault, sites=sites))
 
 
 async def handle_connect_request(status: RouterStatus, probe_log: ProbeLog, request: Body) -> Mapping[str, Plain]:

@@ -85,7 +85,7 @@ class SiteProber:
     async def probe(self, site: ProxiedSite) -> IngressProbe:
         """Visit a site. After a failure, find out whether the proxy or a server behind the proxy has caused it."""
         result = partial(
-            IngressProbe, self._status.nickname, site.name, self._proxy.workload, is_optional=site.has_entry_points
+            IngressProbe, self._status.host, site.name, self._proxy.workload, is_optional=site.has_entry_points
         )
         if denial := await self._find_denied_server(site):
             return result(fault=denial)

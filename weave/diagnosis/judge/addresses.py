@@ -8,11 +8,12 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.diagnosis.check import PACKETS
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, Qualifier
 from weave.api.text.formatting import abbreviate_list
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.reassessment import LOSSES_BEYOND_GATEWAY
 from weave.diagnosis.observations import AddressObservations
+from weave.diagnosis.render.messages import name_failing_target
 from weave.diagnosis.results import CheckResult
 
 MAX_LISTED = 3
@@ -74,8 +75,8 @@ def first_unintended_path_fault(result: CheckResult, target: str) -> list[Findin
             continue
         if _may_affect_only_probes(fault, result):
             return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
-        failure = replace(fault, cause=f"{target} does not work: {fault.cause}", other_host="", is_safe_to_fix=False)
-        failure = replace(failure, path_hosts=fault.path_hosts or frozenset({fault.host, fault.other_host}) - {""})
+        failure = replace(name_failing_target(fault, target), other_host=NO_HOST, is_safe_to_fix=False)
+        failure = replace(failure, path_hosts=fault.path_hosts or frozenset({fault.host, fault.other_host}) - {NO_HOST})
         return [failure.qualified(Qualifier.EXPLAINS_FAILURE).qualified_if(may_hide_denial, Qualifier.ROUTER_SILENT)]
     if untested := [finding for finding in result.findings if finding.has_code(*INCONCLUSIVE)]:
         return untested[:1]

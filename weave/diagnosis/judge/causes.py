@@ -1,19 +1,17 @@
 """Put the findings of a check into the fault graph, and order its causes and symptoms. No I/O."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.absence import defer_fix
 from weave.api.diagnosis.check import LABELS
 from weave.api.diagnosis.findings import Basis, Finding, Qualifier
 from weave.api.diagnosis.severity import severity_of
-from weave.api.diagnosis.subjects import PEER_STATES, UNREACHABLE_HOSTS, Directory
+from weave.api.diagnosis.subjects import PEER_STATES, UNREACHABLE_HOSTS
 from weave.diagnosis.categories import FILTER, LIMIT, MTU, QUEUE
 from weave.diagnosis.judge.fault_table import LINK_ROWS
 from weave.diagnosis.judge.graph import FaultGraph
-from weave.diagnosis.judge.nodes import Node, build_nodes
-from weave.diagnosis.judge.render import fold_identical_findings, fold_timeouts, name_hidden_host
+from weave.diagnosis.judge.nodes import Node
+from weave.diagnosis.render.display import defer_fixes, fold_identical_findings, fold_timeouts
 
 _ONLY_AS_CAUSE = (codes.PING_LIMITED.category, LIMIT, MTU, QUEUE, FILTER)
 """The categories of findings that are common on healthy hosts."""
@@ -23,13 +21,13 @@ _EXPLAINING = (Qualifier.EXPLAINS_FAILURE, Qualifier.EXPLAINS_WARNING)
 
 def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Keep one finding for each fault of a path, the most severe first."""
-    graph = FaultGraph(build_nodes(findings, Directory()), LINK_ROWS)
+    graph = FaultGraph([*map(Node, findings)], LINK_ROWS)
     return fold_identical_findings(node.finding for node in graph.list_nodes())
 
 
 def merge_host_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Link the findings about whole hosts to their root causes, and fold them for display."""
-    return fold_host_findings(link_host_findings(build_nodes(findings, Directory())))
+    return fold_host_findings(link_host_findings([*map(Node, findings)]))
 
 
 def fold_host_findings(linked: Sequence[Finding]) -> list[Finding]:
@@ -39,7 +37,7 @@ def fold_host_findings(linked: Sequence[Finding]) -> list[Finding]:
 
 def link_host_findings(nodes: Sequence[Node]) -> list[Finding]:
     """Return the causes, and then the symptoms. A possible cause of packet loss is dropped if it explains no loss."""
-    linked = _defer_fixes([replace(node.finding, subject=node.subject) for node in FaultGraph(nodes).list_nodes()])
+    linked = defer_fixes([node.finding for node in FaultGraph(nodes).list_nodes()])
     explaining = {row.fault for row in linked if row.explained_by or not row.qualifiers.isdisjoint(_EXPLAINING)}
     kept = (row for row in linked if row.category not in _ONLY_AS_CAUSE or row.fault in explaining)
     return sorted(kept, key=_importance)
@@ -59,17 +57,12 @@ def link_target_findings(
     known |= {(node.finding.code, node.peer) for node in unknown}
     added = [node for node in _build_unconfirmed(suspects) if (node.finding.code, node.peer) not in known]
     graph = FaultGraph([*added, *unknown, *nodes], optional=added)
-    linked = _defer_fixes([node.finding for node in graph.list_nodes()])
+    linked = defer_fixes([node.finding for node in graph.list_nodes()])
     return sorted(linked, key=lambda finding: ([*LABELS].index(severity_of(finding)), bool(finding.explained_by)))
 
 
 def _build_unconfirmed(findings: Sequence[Finding]) -> list[Node]:
-    return build_nodes((finding.qualified(Qualifier.UNCONFIRMED) for finding in findings), Directory())
-
-
-def _defer_fixes(findings: Sequence[Finding]) -> list[Finding]:
-    hosts = {*filter(None, map(name_hidden_host, findings))}
-    return [defer_fix(finding, hosts) for finding in findings]
+    return [Node(finding.qualified(Qualifier.UNCONFIRMED)) for finding in findings]
 
 
 def _is_about_absent_host(finding: Finding) -> bool:

@@ -13,7 +13,6 @@ from weave.api.diagnosis.severity import is_broken
 from weave.diagnosis.judge.causes import merge_findings
 from weave.diagnosis.judge.path_findings import path_findings
 from weave.diagnosis.judge.path_verdict import (
-    describe_destination,
     failed_flow_names,
     has_mixed_port_results,
     is_ipv6_disabled_in_source,
@@ -22,25 +21,19 @@ from weave.diagnosis.judge.path_verdict import (
     probes_that_decide_verdict,
 )
 from weave.diagnosis.judge.reassessment import filtered_probe_warnings, unsent_probe_warnings
+from weave.diagnosis.render.messages import Reach, name_failing_address, summarise_failed_paths, summarise_paths
 from weave.diagnosis.results import CheckResult, PathCheckResult
 from weave.diagnosis.trace.endpoints import LAN
 
 
 def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
     """Return the findings of the paths to all addresses of the destination, and to the backends behind them."""
-    source = paths[0].trace.source
     hosts = sorted({direction.host for path in paths for direction in path.trace.directions})
     findings = _merge_path_findings(paths)
     if inconclusive := filtered_probe_warnings(paths, findings) or unsent_probe_warnings(paths, findings):
-        return CheckResult(
-            inconclusive,
-            hosts,
-            f"{source.user_argument} may reach {describe_destination(paths[0])}",
-            path_results=paths,
-        )
+        return CheckResult(inconclusive, hosts, summarise_paths(paths[:1], Reach.LIKELY), path_results=paths)
     unreachable = [
-        describe_destination(path)
-        + (f" on {', '.join(failed_flow_names(path))}" if has_mixed_port_results(path) else "")
+        (path, failed_flow_names(path) if has_mixed_port_results(path) else [])
         for path in paths
         if not is_path_working(path) and _find_fallback(path, paths) is None
     ]
@@ -50,8 +43,7 @@ def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
         return CheckResult(findings, hosts, _summarise_working_paths(paths, findings), path_results=paths)
     if not any(is_broken(finding) for finding in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(paths[0].trace.directions[0].host))
-    summary = f"{source.user_argument} does not reach {', '.join(unreachable)}"
-    return CheckResult(findings, hosts, summary, path_results=paths, has_failed_path=True)
+    return CheckResult(findings, hosts, summarise_failed_paths(unreachable), path_results=paths, has_failed_path=True)
 
 
 def combine_ip_versions(over_ipv4: CheckResult, over_ipv6: CheckResult) -> CheckResult:
@@ -72,7 +64,7 @@ def combine_ip_versions(over_ipv4: CheckResult, over_ipv6: CheckResult) -> Check
         return over_ipv4
     name, address = working.trace.destination.user_argument, failing[0].trace.destination.address
     causes = [
-        replace(finding, cause=f"over IPv6 to {address}: {finding.cause}").qualified(Qualifier.OTHER_ADDRESS_WORKS)
+        name_failing_address(finding, address, with_version=True).qualified(Qualifier.OTHER_ADDRESS_WORKS)
         for finding in path_findings(failing[0])
         if is_broken(finding)
     ]
@@ -101,11 +93,8 @@ def _compare_with_other_addresses(finding: Finding, path: PathCheckResult, paths
     if not is_broken(finding) or finding.category == "names" or not working or is_path_working(path):
         return finding
     versions = {other.trace.destination.address.version for other in working}
-    family = "" if failing.version in versions else f"over IPv{failing.version} "
-    has_fallback = _find_fallback(path, paths) is not None
-    return replace(finding, cause=f"{family}to {failing}: {finding.cause}").qualified_if(
-        has_fallback, Qualifier.OTHER_ADDRESS_WORKS
-    )
+    named = name_failing_address(finding, failing, with_version=failing.version not in versions)
+    return named.qualified_if(_find_fallback(path, paths) is not None, Qualifier.OTHER_ADDRESS_WORKS)
 
 
 def _working_paths_of_same_name(path: PathCheckResult, paths: Sequence[PathCheckResult]) -> list[PathCheckResult]:
@@ -168,18 +157,17 @@ def _untested_client_path_warnings(path: PathCheckResult) -> list[Finding]:
 
 def _summarise_working_paths(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> str:
     source, version = paths[0].trace.source, paths[0].trace.destination.address.version
-    reached = dict.fromkeys(
-        describe_destination(_find_fallback(path, paths) or path)
-        for path in paths
-        if path.trace.destination.address.version == version
-    )
+    reached = [
+        _find_fallback(path, paths) or path for path in paths if path.trace.destination.address.version == version
+    ]
+    if any(map(is_broken, findings)):
+        return summarise_paths(reached, Reach.UNLIKELY)
     # An external client sends no probes itself, and a silent router cannot evaluate policy for that client.
     is_evaluated = source.is_on_overlay or not any(
         finding.category == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
     is_certain = is_evaluated and any(probes.has_passed for probes in probes_that_decide_verdict(paths[0]))
-    verb = "reaches" if is_certain else "may reach"
-    return f"{source.user_argument} {'may not reach' if any(map(is_broken, findings)) else verb} {', '.join(reached)}"
+    return summarise_paths(reached, Reach.CERTAIN if is_certain else Reach.LIKELY)
 
 
 def report_first_attempt(result: CheckResult, first_attempt: CheckResult, *, has_link_changed: bool) -> CheckResult:

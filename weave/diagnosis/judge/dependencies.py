@@ -13,7 +13,7 @@ from weave.api import codes
 from weave.api.diagnosis.check import PACKETS
 from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
 from weave.api.diagnosis.severity import is_broken
-from weave.api.diagnosis.subjects import Directory
+from weave.api.diagnosis.subjects import with_workload, workload_of
 from weave.diagnosis.findings.dependencies import (
     CLIENT_SYMPTOMS,
     FAILURES,
@@ -24,9 +24,9 @@ from weave.diagnosis.findings.dependencies import (
     list_proxy_failures,
 )
 from weave.diagnosis.judge.fault_table import repeated_by
-from weave.diagnosis.judge.nodes import Node, build_nodes
-from weave.diagnosis.judge.render import describe_failed_connection, describe_untested_clients
+from weave.diagnosis.judge.nodes import Node
 from weave.diagnosis.observations import DependencyObservations
+from weave.diagnosis.render.messages import describe_failed_connection, describe_untested_clients
 from weave.diagnosis.results import CheckResult
 
 Results = Sequence[tuple[DependencyObservations, CheckResult]]
@@ -42,27 +42,27 @@ def report_stopped_sites(findings: Sequence[Finding]) -> list[Finding]:
     ]
 
 
-def add_dependencies(findings: Sequence[Finding], results: Results, directory: Directory) -> list[Node]:
+def add_dependencies(findings: Sequence[Finding], results: Results) -> list[Node]:
     """Return the nodes of the failed connections, the deepest first, of `findings`, and of what was not tested."""
     dependencies = [dependency for dependency, _ in results]
-    nodes = build_nodes(findings, directory)
+    nodes = [*map(Node, findings)]
     proxy_failures = list_proxy_failures([node.finding for node in nodes])
     for node in nodes:
-        _relate_to_containers(node, results, directory, is_proxy_failure=node.finding in proxy_failures)
+        _relate_to_containers(node, results, is_proxy_failure=node.finding in proxy_failures)
     errors = [(dependency, error) for dependency, result in results if (error := _find_error(dependency, result))]
-    connections = [*filter(None, (_build_connection(*error, nodes, dependencies, directory) for error in errors))]
+    connections = [*filter(None, (_build_connection(*error, nodes, dependencies) for error in errors))]
     connections.sort(key=lambda node: (node.finding.has_code(codes.SERVER_MOVED), -len(node.dependent_ids)))
     failed_servers = {dependency.server for dependency, error in errors if error.has_code(*SERVER_FAULTS)}
     skipped = [row.server for row in dependencies if row.is_skipped and row.server not in failed_servers]
     untested = [row for _, result in results for row in result.findings if row.has_code(codes.ADDRESS_NOT_TESTED)]
-    return [*connections, *nodes, *build_nodes([*untested, *describe_untested_clients(skipped)], directory)]
+    return [*connections, *nodes, *map(Node, (*untested, *describe_untested_clients(skipped)))]
 
 
-def _relate_to_containers(node: Node, results: Results, directory: Directory, *, is_proxy_failure: bool) -> None:
+def _relate_to_containers(node: Node, results: Results, *, is_proxy_failure: bool) -> None:
     """Record which container of a node fails, which containers depend on the node, and where its servers are."""
     finding, dependencies = node.finding, [dependency for dependency, _ in results]
     if is_proxy_failure:
-        proxies = (row for row in dependencies if row.proxy_host and directory.peer_of(row.proxy_host) == node.peer)
+        proxies = (row for row in dependencies if row.proxy_host and row.proxy_host == finding.host)
         node.failing_ids = frozenset(proxy.client_id for proxy in proxies)
     elif finding.has_code(*SUSPECTS):
         node.dependent_ids = _list_clients(finding.affected_ids, dependencies)
@@ -72,9 +72,7 @@ def _relate_to_containers(node: Node, results: Results, directory: Directory, *,
         clients = _list_clients([own], dependencies)
         node.dependent_ids = frozenset(id_ for id_ in clients if own not in _list_clients([id_], dependencies))
         unreached = (row for row, result in results if row.client_id == own and not _has_reached(result))
-        node.server_peers = directory.peers_of_containers(
-            id_ for row in unreached if not row.may_be_optional for id_ in row.server_ids
-        )
+        node.server_peers = frozenset(peer for row in unreached if not row.may_be_optional for peer in row.server_peers)
 
 
 def _has_reached(result: CheckResult) -> bool:
@@ -100,7 +98,6 @@ def _build_connection(
     error: Finding,
     nodes: Sequence[Node],
     dependencies: Sequence[DependencyObservations],
-    directory: Directory,
 ) -> Node | None:
     """Return the node of a failed connection; None if no client fails or waits."""
     client_ids = _list_clients([dependency.client_id], dependencies) - dependency.server_ids
@@ -117,19 +114,20 @@ def _build_connection(
     )
     is_server_fault = error.has_code(*SERVER_FAULTS)
     server = error.container or ContainerRef(min(dependency.server_ids, default=""), dependency.server)
-    [node] = build_nodes([replace(finding, container=server if is_server_fault else None)], directory)
+    node = Node(with_workload(replace(finding, container=server if is_server_fault else None), dependency.workloads))
     node.client_id, node.dependent_ids = dependency.client_id, client_ids
     node.suspect_ids = error.container_ids or dependency.server_ids.union(() if is_server_fault else (node.client_id,))
     node.is_certain = not (dependency.may_be_optional or error.has_code(codes.SERVER_MOVED))
     node.failing_ids = dependency.server_ids if error.has_code(*FAILURES) else frozenset()
     if is_server_fault:
-        node.finding = replace(node.finding, container=server if server.container_id else None).affecting(
-            *dependency.server_ids, *error.container_ids
-        )
+        container = server if server.container_id else None
+        node.finding = replace(node.finding, container=container, workload=workload_of(node.finding))
+        node.finding = node.finding.affecting(*dependency.server_ids, *error.container_ids)
     elif not any(repeated_by(node, other) for other in nodes):  # no host has the fault, so it is the client's
-        node.subject = own[0].subject if own else directory.subject_of(error.affecting(dependency.client_id))
+        of_client = own[0].finding if own else with_workload(error.affecting(node.client_id), dependency.workloads)
+        node.finding = replace(node.finding, workload=workload_of(of_client))
     if error.category == PACKETS and not is_server_fault:
-        node.server_peers = directory.peers_of_containers(dependency.server_ids)
+        node.server_peers = dependency.server_peers
     node.finding = node.finding.affecting(node.client_id, *(id_ for row in failures for id_ in row.container_ids))
     return node
 

@@ -7,7 +7,7 @@ failure was observed where the setting would cause one, or if nothing uses what 
 from collections.abc import Collection, Sequence
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Basis, Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Basis, Finding, Host, Qualifier
 from weave.api.diagnosis.severity import NOTE, is_broken, severity_of
 from weave.diagnosis.categories import LIMIT, LINK, MTU, QUEUE
 from weave.diagnosis.observations import NetworkUsage
@@ -19,7 +19,7 @@ LOSS_CAUSES = frozenset({MTU, QUEUE, LIMIT, "sleeve", "underlay"})
 
 
 def downgrade_unconfirmed_errors(
-    findings: Sequence[Finding], usage: NetworkUsage, checked_hosts: Collection[str]
+    findings: Sequence[Finding], usage: NetworkUsage, checked_hosts: Collection[Host]
 ) -> list[Finding]:
     """Return the unmerged findings of all hosts, with a warning in place of each error that lacks evidence."""
     findings = [
@@ -31,7 +31,7 @@ def downgrade_unconfirmed_errors(
         for finding in findings
         if _is_failure_between_hosts(finding)
         for host in (finding.host, finding.other_host)
-    } - {""}
+    } - {NO_HOST}
     without_bgp = {
         finding.host for finding in findings if finding.has_code(codes.BGP_SESSION_DOWN) and is_broken(finding)
     }
@@ -87,6 +87,6 @@ def _is_underlay_setting(finding: Finding) -> bool:
     )
 
 
-def hosts_with_failed_links(findings: Sequence[Finding]) -> set[str]:
+def hosts_with_failed_links(findings: Sequence[Finding]) -> set[Host]:
     """Return the hosts to which the findings of one host show a failed link."""
     return {finding.other_host for finding in findings if is_broken(finding)}

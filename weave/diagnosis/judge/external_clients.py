@@ -3,13 +3,13 @@
 from collections.abc import Mapping, Sequence
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.api.diagnosis.severity import OK, is_broken, severity_of
 from weave.diagnosis.judge.path_verdict import HOST_STEPS
 from weave.diagnosis.results import ProbeResult, TwoWayTrace
 from weave.model.addresses import IPAddress
 
-Blocks = Mapping[tuple[str, str], Finding]  # by host and step name
+Blocks = Mapping[tuple[Host, str], Finding]  # by host and step name
 
 
 def broken_return_route_steps(steps: Sequence[Finding], backend: str, client: IPAddress) -> list[Finding]:

@@ -96,7 +96,7 @@ def same_workload(cause: Node, symptom: Node) -> bool:
 
 def same_fault(cause: Node, symptom: Node) -> bool:
     """Return whether two findings have one code and one workload or lost host. The more severe one is the cause."""
-    is_repeated = (cause.finding.code, cause.subject) == (symptom.finding.code, symptom.subject)
+    is_repeated = cause.finding.code == symptom.finding.code and cause.subject == symptom.subject
     return is_repeated and cause.subject.scope is not Scope.HOST and cause.rank < symptom.rank
 
 
@@ -135,7 +135,7 @@ def across_link(cause: Node, symptom: Node) -> bool:
     return (
         bool(cause.remote)
         and not symptom.remote
-        and cause.ends <= {symptom.peer, *symptom.path, *symptom.container_peers}
+        and cause.ends <= {symptom.peer, *symptom.path, *symptom.finding.container_peers}
     )
 
 
@@ -147,7 +147,7 @@ def used_link(cause: Node, symptom: Node) -> bool:
 
 def on_lost_host(cause: Node, symptom: Node) -> bool:
     """Return whether a symptom needs a host that a cause calls unreachable. An isolated host has lost all others."""
-    needed = {*symptom.ends, *symptom.path, *symptom.container_peers}
+    needed = {*symptom.ends, *symptom.path, *symptom.finding.container_peers}
     if cause.remote and cause.finding.has_code(codes.MESH_ISOLATED):
         return bool(needed - {cause.peer})
     return cause.remote in needed

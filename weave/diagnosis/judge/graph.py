@@ -3,8 +3,7 @@
     peer-down ── peer-unreachable ─┬─ site-down
                                    └─ server-gone ── site-application-error
 
-A finding has at most one cause, and no edge closes a cycle, so the graph is a forest. Neither this module nor the table
-reads a nickname or a message; `scripts/lint_wiring.py` enforces that.
+A finding has at most one cause, and no edge closes a cycle, so the graph is a forest.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -14,7 +13,7 @@ from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.api.diagnosis.severity import is_broken
 from weave.diagnosis.judge.fault_table import TABLE, Effect, Row
 from weave.diagnosis.judge.nodes import Node
-from weave.diagnosis.judge.render import support_with
+from weave.diagnosis.render.messages import support_with
 
 
 class FaultGraph:

@@ -4,15 +4,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Basis, Finding, Qualifier, Subject
+from weave.api.diagnosis.findings import Basis, Finding, Qualifier
 from weave.api.diagnosis.severity import BROKEN, WARNING, severity_of
-from weave.api.text.formatting import abbreviate_list
-from weave.diagnosis.findings.dependencies import PROXY_FAULTS
+from weave.api.diagnosis.subjects import with_workload
 from weave.diagnosis.observations import IngressProbe, SiteObservations
+from weave.diagnosis.render.messages import describe_untested_ingress
 from weave.diagnosis.results import CheckResult
 
-MAX_LISTED = 3
-"""The maximum number of untested ports and sites that a note names."""
 SITE_OUTAGES = (codes.SITE_DOWN, codes.SITE_WITHOUT_PROXY)
 """The findings about a site that no proxy serves, so that the check does not visit it."""
 
@@ -39,7 +37,7 @@ def site_findings(
         backends = (path.trace.destination.container for path in result.path_results)
         fault = fault.affecting(*(backend.container_id for backend in backends if backend is not None))
         is_starting = any(path.trace.destination.address in site.starting_ips for path in result.path_results)
-        findings.append(fault.qualified_if(is_starting, Qualifier.STARTING))
+        findings.append(with_workload(fault, site.workloads).qualified_if(is_starting, Qualifier.STARTING))
     return findings
 
 
@@ -58,18 +56,11 @@ def _list_further_causes(result: CheckResult) -> list[Finding]:
 def ingress_findings(probes: Sequence[IngressProbe], paths: Mapping[str, Sequence[CheckResult]]) -> list[Finding]:
     """Return the faults, and a note for each reason why something was not tested. `paths` has those of each site."""
     faults = [
-        _attribute_to_site(probe.fault, probe)
+        probe.fault
         for probe in probes
         if probe.fault and not _is_for_other_proxy(probe, probes) and not _has_failed_path(probe, paths)
     ]
-    untested: dict[str, set[str]] = {}
-    for probe in probes:
-        if probe.untested_reason:
-            untested.setdefault(probe.untested_reason, set()).add(f"{probe.target} on {probe.host}")
-    return faults + [
-        codes.INGRESS_NOT_TESTED.finding(reason=reason, targets=abbreviate_list(sorted(targets), MAX_LISTED))
-        for reason, targets in sorted(untested.items())
-    ]
+    return faults + describe_untested_ingress(probes)
 
 
 def list_working_sites(probes: Sequence[IngressProbe]) -> frozenset[str]:
@@ -77,16 +68,6 @@ def list_working_sites(probes: Sequence[IngressProbe]) -> frozenset[str]:
     faults = (probe for probe in probes if probe.fault and not _is_for_other_proxy(probe, probes))
     failed = {probe.target for probe in faults if probe.fault and severity_of(probe.fault) == BROKEN}
     return frozenset(probe.target for probe in probes if probe.proxy and not probe.untested_reason) - failed
-
-
-def _attribute_to_site(fault: Finding, probe: IngressProbe) -> Finding:
-    """Make the site the subject of a failed visit, unless a server or the whole proxy has failed."""
-    if not probe.proxy:
-        return fault
-    fault = replace(fault, sites=frozenset({probe.target}))
-    if fault.container is not None or fault.has_code(*PROXY_FAULTS):
-        return fault
-    return replace(fault, subject=Subject.of_site(probe.target))
 
 
 def _is_for_other_proxy(probe: IngressProbe, probes: Iterable[IngressProbe]) -> bool:

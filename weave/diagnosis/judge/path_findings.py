@@ -8,22 +8,21 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.diagnosis.check import PACKETS
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, Qualifier
 from weave.api.diagnosis.severity import OK, is_broken, severity_of
-from weave.api.diagnosis.subjects import Directory
-from weave.diagnosis.categories import FILTER, LIMIT, LINK, QUEUE
+from weave.diagnosis.categories import FILTER, LIMIT, LINK, QUALITY, QUEUE
 from weave.diagnosis.findings.paths.packets import SIZE
 from weave.diagnosis.judge.fault_table import LOSS_ROWS, SILENT_ROUTER_ROWS, Row, may_drop_packets
 from weave.diagnosis.judge.graph import FaultGraph
-from weave.diagnosis.judge.nodes import build_nodes
+from weave.diagnosis.judge.nodes import Node
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,
-    QUALITY,
     SILENT_UDP,
     THIRD_PARTY_DNAT,
     is_path_working,
     probes_that_decide_verdict,
 )
+from weave.diagnosis.render.messages import add_egress_path
 from weave.diagnosis.results import PathCheckResult
 
 SLOW_CONNECTION_MS = 1500
@@ -95,7 +94,7 @@ def _list_causes_and_symptoms(path: PathCheckResult) -> list[Finding]:
 
 
 def _link(findings: Sequence[Finding], rows: Sequence[Row]) -> list[Finding]:
-    return [node.finding for node in FaultGraph(build_nodes(findings, Directory()), rows).list_nodes()]
+    return [node.finding for node in FaultGraph([*map(Node, findings)], rows).list_nodes()]
 
 
 def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Finding]:
@@ -105,12 +104,11 @@ def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Fin
     """
     deciding = sorted(probes_that_decide_verdict(path), key=lambda probes: probes.verdict.has_code(*SILENT_UDP))
     forward = path.trace.directions[0]
-    egress_path = "".join(step.text for step in forward.steps if (step.category, severity_of(step)) == ("forward", OK))
+    egress_path = [step for step in forward.steps if (step.category, severity_of(step)) == ("forward", OK)]
     return [
         replace(
-            probes.verdict,
+            add_egress_path(probes.verdict, egress_path),
             host=(probes.verdict.has_code(*DESTINATION_FAULTS) and path.trace.destination.host) or forward.host,
-            evidence="; ".join(filter(None, (probes.verdict.evidence, egress_path))),
         ).qualified_if(has_passed, Qualifier.PROBES_PASSED)
         for probes in deciding
         if not probes.has_passed
@@ -160,7 +158,9 @@ def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator
                 continue  # a REDIRECT or TPROXY rule in the destination serves the port
             is_refuted = is_disproved and step.category in DISPROVED_BY_REPLY
             if is_broken(step) or is_suspect or may_drop_replies or not is_refuted:
-                finding = replace(step, host=direction.host, other_host=opposite.host if step.category == LINK else "")
+                finding = replace(
+                    step, host=direction.host, other_host=opposite.host if step.category == LINK else NO_HOST
+                )
                 is_fatal = step.has_code(codes.TRACE_HOST_UNREACHABLE) and not has_passed
                 finding = finding.qualified_if(is_fatal, Qualifier.EXPLAINS_FAILURE)
                 yield finding.qualified_if(is_broken(step) and is_disproved, Qualifier.PROBES_PASSED)

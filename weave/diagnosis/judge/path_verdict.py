@@ -10,8 +10,6 @@ from weave.api.diagnosis.findings import Finding
 from weave.api.diagnosis.severity import OK, is_broken, severity_of
 from weave.diagnosis.results import PathCheckResult, ProbeResult
 
-QUALITY = "quality"
-"""The category (`Subject`) of findings from probe bursts."""
 THIRD_PARTY_DNAT = (codes.REDIRECTED_BY_HOST, codes.DNAT_BY_HOST, codes.DNAT_IN_CONTAINER, codes.INTERCEPTED_BY_HOST)
 FIREWALL_DENIALS = (codes.FIREWALL_DROPS, codes.FIREWALL_DROPS_SOURCE)
 PORT_RULES = (codes.POLICY_DENIES, *FIREWALL_DENIALS, codes.FIREWALL_DROPS_ROUTED, codes.FIREWALL_MAY_DROP)
@@ -19,16 +17,6 @@ PORT_RULES = (codes.POLICY_DENIES, *FIREWALL_DENIALS, codes.FIREWALL_DROPS_ROUTE
 HOST_STEPS = frozenset({"firewall", "forward", "limit"})
 """The steps that apply to a host which forwards or receives a connection on the LAN."""
 SILENT_UDP = (codes.UDP_ARRIVED, codes.UDP_UNCONFIRMED)
-
-
-def describe_destination(path: PathCheckResult) -> str:
-    """Return the name of the destination, followed by its address unless the name is the address."""
-    endpoint = path.trace.destination
-    return (
-        endpoint.user_argument
-        if endpoint.user_argument == str(endpoint.address)
-        else f"{endpoint.user_argument} ({endpoint.address})"
-    )
 
 
 def failed_flow_names(path: PathCheckResult) -> list[str]:

@@ -8,6 +8,7 @@ from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.judge.check_result import build_check_result
 from weave.diagnosis.judge.path_verdict import probes_that_decide_verdict
 from weave.diagnosis.observations import QueryObservations
+from weave.diagnosis.render.messages import add_last_hop, describe_denied_query
 
 
 def explain_failed_lookup(finding: Finding, queries: Sequence[QueryObservations]) -> Finding:
@@ -25,7 +26,7 @@ def explain_failed_lookup(finding: Finding, queries: Sequence[QueryObservations]
     ]
     if not last_hops:
         return finding
-    return replace(finding, cause=f"{finding.cause}: the queries were last seen at {last_hops[-1]}")
+    return add_last_hop(finding, last_hops[-1])
 
 
 def _find_fault(query: QueryObservations) -> Finding | None:
@@ -39,7 +40,4 @@ def _add_root_cause(finding: Finding, query: QueryObservations, fault: Finding) 
     """Return a symptom with its cause. If policy makes the lookup fail, the finding does not blame the resolver."""
     if query.lookup.addresses or not fault.has_code(codes.POLICY_DENIES):
         return finding.with_root_cause(fault)
-    trace = query.paths[0].trace
-    cause = f"network policy blocks DNS queries from {trace.source.address} to {trace.destination.address}"
-    denial = codes.DNS_QUERY_DENIED.finding(container=trace.source.display_name, name=query.lookup.name, cause=cause)
-    return replace(denial.with_root_cause(fault), remedy=denial.remedy, fix_command="", qualifiers=finding.qualifiers)
+    return replace(describe_denied_query(query.lookup.name, query.paths[0], fault), qualifiers=finding.qualifiers)

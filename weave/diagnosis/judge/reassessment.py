@@ -5,18 +5,25 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.diagnosis.check import PACKETS
-from weave.api.diagnosis.findings import Basis, Finding, FindingType, Qualifier
+from weave.api.diagnosis.findings import Basis, Finding, FindingType, Host, Qualifier
 from weave.api.diagnosis.severity import OK, is_broken, severity_of
+from weave.diagnosis.categories import QUALITY
 from weave.diagnosis.findings.paths.packets import SIZE
 from weave.diagnosis.judge.causes import merge_findings
 from weave.diagnosis.judge.path_verdict import (
     PORT_RULES,
-    QUALITY,
-    describe_destination,
     failed_flow_names,
     has_mixed_port_results,
     is_path_working,
     probes_that_decide_verdict,
+)
+from weave.diagnosis.render.messages import (
+    Reach,
+    describe_destination,
+    make_fix_conditional,
+    name_flows,
+    summarise_bgp_outage,
+    summarise_paths,
 )
 from weave.diagnosis.results import CheckResult, PathCheckResult, ProbeResult
 
@@ -66,8 +73,7 @@ def _as_unconfirmed(finding: Finding, qualifier: Qualifier = Qualifier.UNCONFIRM
     """Return an error as a warning whose fix is conditional. Return any other finding unchanged."""
     if not is_broken(finding):
         return finding
-    remedy = finding.remedy and f"only if the real client fails too, {finding.remedy}"
-    return replace(finding, remedy=remedy).qualified(qualifier)
+    return make_fix_conditional(finding).qualified(qualifier)
 
 
 def _has_probe_filter(path: PathCheckResult) -> bool:
@@ -103,7 +109,7 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
         return steps
     if any(not probes.has_passed or probes.protocol == "sctp" for probes in ports):
         return [_as_unconfirmed(step) if step.category == QUALITY else step for step in steps]
-    flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
+    flows, target = name_flows(ports), path.trace.destination.user_argument
     if any(probes.protocol == "icmp" and not probes.answered_count for probes in path.probe_results):
         if not size_steps:
             return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
@@ -160,7 +166,7 @@ def reassess_check_without_port(result: CheckResult) -> CheckResult:
     return replace(
         result,
         findings=[*unknown_port, *(finding for finding in findings if not finding.has_code(codes.PROBES_LOST_OUTSIDE))],
-        summary=f"{paths[0].trace.source.user_argument} may reach {describe_destination(paths[0])}",
+        summary=summarise_paths(paths[:1], Reach.LIKELY),
         has_failed_path=False,
     )
 
@@ -187,12 +193,12 @@ def reassess_loss_beyond_gateway(
     return replace(
         result,
         findings=[_as_unconfirmed(finding, Qualifier.SENT_FROM_HOST) for finding in result.findings],
-        summary=f"{failing[0].trace.source.user_argument} may reach {describe_destination(failing[0])}",
+        summary=summarise_paths(failing[:1], Reach.LIKELY),
         has_failed_path=False,
     )
 
 
-def add_bgp_outage(result: CheckResult, router_warnings: Sequence[Finding], host: str) -> CheckResult:
+def add_bgp_outage(result: CheckResult, router_warnings: Sequence[Finding], host: Host) -> CheckResult:
     """Add a warning if the LAN was not tested, and `host` has lost all its BGP sessions."""
     outages = [
         warning for warning in router_warnings if is_broken(warning) and warning.has_code(codes.BGP_SESSION_DOWN)
@@ -205,7 +211,7 @@ def add_bgp_outage(result: CheckResult, router_warnings: Sequence[Finding], host
             *(replace(outage, host=host).qualified(Qualifier.PROBES_PASSED) for outage in outages),
             *result.findings,
         ],
-        summary=f"external clients may not reach {describe_destination(result.path_results[0])}",
+        summary=summarise_bgp_outage(result.path_results[0]),
     )
 
 

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from weave.api.diagnosis.check import CheckReport
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, Host, Qualifier
 from weave.api.diagnosis.severity import NOTE, WARNING, is_broken, severity_of
-from weave.api.diagnosis.subjects import Directory, Evaluation
+from weave.api.diagnosis.subjects import Evaluation
 from weave.diagnosis.findings.dependencies import SERVER_NOT_READY
 from weave.diagnosis.judge.addresses import address_findings, untested_address_notes
 from weave.diagnosis.judge.causes import fold_host_findings, link_host_findings, link_target_findings
@@ -15,10 +15,9 @@ from weave.diagnosis.judge.dependencies import add_dependencies, report_stopped_
 from weave.diagnosis.judge.evidence import downgrade_unconfirmed_errors
 from weave.diagnosis.judge.fault_table import list_symptoms
 from weave.diagnosis.judge.ingress import ingress_findings, list_working_sites, site_findings
-from weave.diagnosis.judge.nodes import Node, build_nodes
+from weave.diagnosis.judge.nodes import Node
 from weave.diagnosis.judge.queries import explain_failed_lookup
 from weave.diagnosis.judge.reassessment import add_bgp_outage, reassess_check_without_port, reassess_loss_beyond_gateway
-from weave.diagnosis.judge.render import fold_identical_findings, name_remote_hosts
 from weave.diagnosis.observations import (
     ConnectionObservations,
     DependencyObservations,
@@ -27,6 +26,8 @@ from weave.diagnosis.observations import (
     SiteObservations,
 )
 from weave.diagnosis.recording import observations_to_json
+from weave.diagnosis.render.display import fold_identical_findings, name_remote_hosts
+from weave.diagnosis.render.messages import Reach, summarise_connection
 from weave.diagnosis.results import CheckResult, check_result_to_json
 
 
@@ -40,22 +41,20 @@ def build_report(observations: Observations, *, record: bool = False) -> CheckRe
 
 def build_evaluation(observed: NetworkObservations) -> Evaluation:
     """Evaluate the observations as `build_report` does, but merge no findings. The reader is on none of the hosts."""
-    findings = name_remote_hosts(link_host_findings(_build_network_nodes(observed)), local_host="")
-    peers = observed.directory.peers
+    findings = name_remote_hosts(link_host_findings(_build_network_nodes(observed)), local_host=NO_HOST)
     return Evaluation(
         errors=[finding for finding in findings if is_broken(finding)],
         warnings=[finding for finding in findings if severity_of(finding) == WARNING],
-        checked_hosts=frozenset(peers[host] for host in observed.checked_hosts if host in peers),
+        checked_hosts=frozenset(host.peer for host in observed.checked_hosts),
         working_sites=list_working_sites(observed.ingress),
-        directory=observed.directory,
     )
 
 
-def _find_checking_host(observations: Observations) -> str:
-    """Return the host that ran the check; empty if the observations do not name it."""
+def _find_checking_host(observations: Observations) -> Host:
+    """Return the host that ran the check; `NO_HOST` if the observations do not name it."""
     if isinstance(observations, NetworkObservations):
-        return next(iter((*observations.checked_hosts, *observations.unresponsive_hosts)), "")
-    return observations.host if isinstance(observations, ConnectionObservations) else ""
+        return next(iter((*observations.checked_hosts, *observations.unresponsive_hosts)), NO_HOST)
+    return observations.host if isinstance(observations, ConnectionObservations) else NO_HOST
 
 
 def judge(observations: Observations) -> CheckResult:
@@ -71,7 +70,7 @@ def judge(observations: Observations) -> CheckResult:
         for override in observations.name_overrides
     ]
     warnings = [warning.qualified(Qualifier.UNCONFIRMED) for warning in observations.endpoint_warnings]
-    nodes = build_nodes([*overrides, *_attribute_to_server(explained, result), *warnings], Directory())
+    nodes = [*map(Node, (*overrides, *_attribute_to_server(explained, result), *warnings))]
     return replace(result, findings=link_target_findings(nodes, observations.unknown_hosts, observations.suspects))
 
 
@@ -101,7 +100,7 @@ def _build_network_nodes(observed: NetworkObservations) -> list[Node]:
         *ingress_findings(observed.ingress, site_paths),
     ]
     findings = downgrade_unconfirmed_errors(findings, observed.usage, observed.checked_hosts)
-    return _add_dependencies(report_stopped_sites(findings), observed.dependencies, observed.directory)
+    return _add_dependencies(report_stopped_sites(findings), observed.dependencies)
 
 
 def _judge_site(observed: SiteObservations) -> CheckResult:
@@ -109,7 +108,7 @@ def _judge_site(observed: SiteObservations) -> CheckResult:
     findings = [*observed.findings, *(finding for result in results for finding in result.findings)]
     findings += ingress_findings(observed.ingress, {observed.name: results})
     findings += [finding for address in observed.addresses for finding in address_findings(address)]
-    nodes = _add_dependencies(findings, observed.dependencies, Directory())
+    nodes = _add_dependencies(findings, observed.dependencies)
     has_problem = any(severity_of(node.finding) != NOTE for node in nodes)  # a site that works needs no other host
     return CheckResult(
         fold_identical_findings(link_target_findings(nodes, observed.unknown_hosts if has_problem else ())),
@@ -123,11 +122,9 @@ def _judge_site_paths(site: SiteObservations) -> list[CheckResult]:
     return [judge(connection) for connection in site.connections]
 
 
-def _add_dependencies(
-    findings: Sequence[Finding], dependencies: Sequence[DependencyObservations], directory: Directory
-) -> list[Node]:
+def _add_dependencies(findings: Sequence[Finding], dependencies: Sequence[DependencyObservations]) -> list[Node]:
     results = [(dependency, judge(dependency.connection)) for dependency in dependencies]
-    return add_dependencies(findings, results, directory)
+    return add_dependencies(findings, results)
 
 
 def _judge_paths(observed: ConnectionObservations) -> CheckResult:
@@ -146,9 +143,9 @@ def _judge_paths(observed: ConnectionObservations) -> CheckResult:
 
 def _judge_without_probes(observed: ConnectionObservations) -> CheckResult:
     if observed.is_published_port_open:
-        return CheckResult(observed.findings, [observed.host], f"{observed.source} reaches {observed.destination}")
+        return CheckResult(observed.findings, [observed.host], summarise_connection(observed, Reach.CERTAIN))
     has_failed = any(is_broken(finding) for finding in observed.findings)
-    summary = f"{observed.source} {'does not' if has_failed else 'may'} reach {observed.destination}"
+    summary = summarise_connection(observed, Reach.FAILED if has_failed else Reach.LIKELY)
     return CheckResult(observed.findings, [observed.host], summary, has_failed_path=has_failed)
 
 

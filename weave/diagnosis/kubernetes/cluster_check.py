@@ -85,7 +85,7 @@ class ClusterChecker:
         if paths := [*filter(None, await gather(probe, pairs))]:  # also repeats the first probes
             return pod_network_findings(paths)
         nodes = "the same node" if pairs[0][1].is_local else "other nodes"  # without names, the nodes' notes merge
-        return [codes.POD_NETWORK_NOT_PROBED.finding(status.nickname, nodes=nodes)]
+        return [codes.POD_NETWORK_NOT_PROBED.finding(status.host, nodes=nodes)]
 
     async def check_services(self, status: RouterStatus) -> list[Finding]:
         """Check the endpoints of each Service, and connect to its ClusterIP."""
@@ -112,7 +112,7 @@ class ClusterChecker:
             findings.append(codes.TOO_MANY_ADDRESSES.finding(max_addresses=MAX_CLUSTER_IPS, count=len(servers)))
         if unprobed:
             listed = abbreviate_list(sorted(unprobed), MAX_LISTED)
-            findings.append(codes.KUBE_SERVICES_NOT_PROBED.finding(node=status.nickname, services=listed))
+            findings.append(codes.KUBE_SERVICES_NOT_PROBED.finding(node=status.host, services=listed))
         return findings
 
     async def _qualify_endpoint_fault(self, service: KubeService, fault: Finding) -> Finding:

@@ -42,7 +42,11 @@ class KubeServiceChecker:
         resolved = []
         for src, dst in pairs:
             service = by_ip.get(dst.address)
-            server = dst.virtual_server if service is None else resolve_cluster_ip(service, dst.address, flow, src.host)
+            server = (
+                dst.virtual_server
+                if service is None
+                else resolve_cluster_ip(service, dst.address, flow, src.host.nickname)
+            )
             if isinstance(server, Finding):
                 findings.append(replace(server, host=src.host))
             else:

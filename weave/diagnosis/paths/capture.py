@@ -179,7 +179,7 @@ class CaptureClient:
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._call_capture_server(dst, {"o": "count", "w": capture})
             rows = expect_list(body.get("c"), "hops", max_len=MAX_COUNTED_HOPS)
-            hops = [HOP.decode([dst.host, *expect_list(row, "a count", size=3)], "a hop") for row in rows]
+            hops = [HOP.decode([dst.host.nickname, *expect_list(row, "a count", size=3)], "a hop") for row in rows]
             veth = CapturePoint(HopKind.VETH, dst.display_name)  # the remote router knows only the address
             hops = [replace(hop, capture_point=veth) if hop.capture_point.kind is HopKind.VETH else hop for hop in hops]
             return omit_idle_tunnel_hops(hops), IP_AND_PORT.decode(body.get("d"), "a NAT target")

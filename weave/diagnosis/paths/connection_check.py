@@ -89,7 +89,7 @@ class ConnectionChecker:
         try:
             observed = await self._observe_all_addresses(source, destination, flow, deadline)
         except UntestablePathError as exc:
-            host = self._cached_status().nickname
+            host = self._cached_status().host
             untested = codes.ADDRESS_NOT_TESTED.finding(host, target=destination, error=str(exc))
             return ConnectionObservations(source, destination, host, findings=[untested])
         except NotFound as exc:
@@ -117,10 +117,8 @@ class ConnectionChecker:
         status = self._cached_status()
         name = destination if source == LAN or matches_any_endpoint(status, source) else source
         if absent := await self._network_checker.find_absent_containers(name):
-            return ConnectionObservations(source, destination, status.nickname, findings=absent)
-        causes = [
-            finding.reported_by(status.nickname).text for finding in await self._network_checker.find_unknown_hosts()
-        ]
+            return ConnectionObservations(source, destination, status.host, findings=absent)
+        causes = [finding.reported_by(status.host).text for finding in await self._network_checker.find_unknown_hosts()]
         raise NotFound(". ".join([*causes, str(error)]))
 
     async def _observe_all_addresses(
@@ -151,7 +149,7 @@ class ConnectionChecker:
         """Resolve a name that weave does not know in the client, and probe the addresses in the answer."""
         pairs, causes = await self._resolve_unknown_argument(status, source, name, not_found)
         if not pairs:
-            return ConnectionObservations(source, name, status.nickname, findings=causes)
+            return ConnectionObservations(source, name, status.host, findings=causes)
         answer = [dst.address for _, dst in pairs]
         pairs = find_pairs_for_addresses(status, pairs[0][0], answer, self._components.virtual_servers(), name)
         observed = await self._observe_pairs(status, source, name, pairs, flow)
@@ -162,7 +160,7 @@ class ConnectionChecker:
     async def _observe_pairs(
         self, status: RouterStatus, source: str, destination: str, pairs: EndpointPairs, flow: TracedFlow
     ) -> ConnectionObservations:
-        observed = ConnectionObservations(source, destination, status.nickname, is_explicit_port=flow.is_explicit_port)
+        observed = ConnectionObservations(source, destination, status.host, is_explicit_port=flow.is_explicit_port)
         pairs = [
             (
                 src,

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, ContainerRef, Finding, Host, Qualifier
 from weave.api.errors import NotFound
 from weave.api.monitoring.flows import MAX_SINCE_S, FlowQuery
 from weave.api.text.formatting import abbreviate_list
@@ -71,7 +71,7 @@ class _Client:
     """The container fails, and does not merely wait for a server."""
     source: str
     """The container as an argument of `weave check FROM TO`; empty if it must not send probes."""
-    proxy_host: str = ""
+    proxy_host: Host = NO_HOST
     """The host of a proxy in which a site fails."""
     has_exited: bool = False
     """The container has exited, and Docker does not restart it."""
@@ -117,7 +117,7 @@ class DependencyChecker:
             target=f"the path to some servers of {names}", error="the check has reached its limit"
         )
         return DependencyObservations(
-            "", "", "", ConnectionObservations("", "", self.status().nickname, findings=[finding])
+            "", "", "", ConnectionObservations("", "", self.status().host, findings=[finding])
         )
 
     async def _observe_clients(
@@ -153,7 +153,7 @@ class DependencyChecker:
         if not endpoints and not server.is_external:
             return dependency(self._without_probes(edge, absent or self._explain_absence(edge)))
         if not may_probe:
-            denials = [denial_finding(server)] if server.is_denied else []
+            denials = [denial_finding(self.status(), server)] if server.is_denied else []
             return replace(
                 dependency(self._without_probes(edge, denials)), is_skipped=bool(client.source) and not denials
             )
@@ -173,19 +173,22 @@ class DependencyChecker:
 
     def _describe(self, edge: _Connection, connection: ConnectionObservations) -> DependencyObservations:
         client, server, may_be_obsolete = edge
-        endpoints = _find_reachable_endpoints(self.status(), server)
+        endpoints, workloads = _find_reachable_endpoints(self.status(), server), self.status().workloads
+        client_id, server_ids = client.container.container_id, frozenset(_list_server_ids(server, endpoints))
+        container_ids = server_ids.union([client_id], *(finding.container_ids for finding in connection.findings))
         return DependencyObservations(
-            client.container.container_id,
+            client_id,
             f"{client.display_name} does not reach {_with_host(server.name, _host_of(server, endpoints))}",
             server.name,
             connection,
             may_be_optional=may_be_obsolete or server.is_external,
-            server_ids=frozenset(_list_server_ids(server, endpoints)),
+            server_ids=server_ids,
             proxy_host=client.proxy_host,
+            workloads={id_: workloads[id_] for id_ in sorted(container_ids) if id_ in workloads},
         )
 
     def _without_probes(self, edge: _Connection, findings: Sequence[Finding]) -> ConnectionObservations:
-        host = self.status().nickname
+        host = self.status().host
         return ConnectionObservations(edge.client.display_name, edge.server.name, host, findings=findings)
 
     def _explain_absence(self, edge: _Connection) -> list[Finding]:
@@ -275,9 +278,9 @@ def _list_proxies(status: RouterStatus) -> list[Endpoint]:
 def _list_failing_proxies(status: RouterStatus, findings: Sequence[Finding]) -> list[_Client]:
     hosts = {failure.host for failure in list_proxy_failures(findings)}
     return [
-        replace(_as_suspect(status, ContainerRef(row.container_id, "the proxy"), row), proxy_host=row.nickname)
+        replace(_as_suspect(status, ContainerRef(row.container_id, "the proxy"), row), proxy_host=row.host)
         for row in _list_proxies(status)
-        if row.nickname in hosts
+        if row.host in hosts
     ]
 
 
@@ -311,11 +314,11 @@ def _as_suspect(status: RouterStatus, container: ContainerRef, endpoint: Endpoin
     container = replace(container, workload=endpoint.workload)
     replicas = {row.container_id for row in status.endpoints if row.workload == endpoint.workload}
     source = endpoint.workload if endpoint.workload and len(replicas) == 1 else endpoint.container_id[:SHORT_CHARACTERS]
-    display_name = _with_host(container.workload or container.name, endpoint.nickname)
+    display_name = _with_host(container.workload or container.name, endpoint.host)
     return _Client(container, display_name, has_failed=True, source=source)
 
 
-def _host_of(server: UsedServer, endpoints: Sequence[TraceEndpoint]) -> str:
+def _host_of(server: UsedServer, endpoints: Sequence[TraceEndpoint]) -> Host:
     return endpoints[0].host if endpoints else server.host
 
 
@@ -346,5 +349,5 @@ def _find_reachable_endpoints(status: RouterStatus, server: UsedServer) -> list[
     return []
 
 
-def _with_host(name: str, host: str) -> str:
-    return name if host in ("", name) else f"{name} on {host}"
+def _with_host(name: str, host: Host) -> str:
+    return name if host.nickname in ("", name) else f"{name} on {host}"

@@ -13,7 +13,7 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Host, Qualifier
 from weave.controllers.rpc import Body, RpcChannel
 from weave.diagnosis.judge.external_clients import (
     broken_return_route_steps,
@@ -72,13 +72,13 @@ class LanPathChecker:
             if dst.virtual_server is None
             else [named_endpoint_at(status, address) for address in dst.virtual_server.backends]
         )
-        owner = status.vip_owners.get(dst.address, "")
+        owner = status.find_host(status.vip_owners.get(dst.address, ""))
         ingress = (find_bridge_endpoint(status, owner, backends[0] if backends else dst) if owner else None) or dst
         hosts = {endpoint.host for endpoint in backends}
         senders = [
-            peer for peer in status.peers if peer.is_reachable and peer.nickname not in ({owner} if owner else hosts)
+            peer for peer in status.peers if peer.is_reachable and peer.host not in ({owner} if owner else hosts)
         ]  # these would receive their own probes
-        for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_local))[:MAX_SENDERS]:
+        for peer in sorted(senders, key=lambda peer: (peer.host in hosts, not peer.is_local))[:MAX_SENDERS]:
             send = partial(self._probe_from_peer, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [
                 await send(flows[0]),
@@ -89,7 +89,7 @@ class LanPathChecker:
                 sender = replace(src, address=sources[0])
                 expected_open_flows = [flow.display_name for flow in flows]
                 path = PathCheckResult(
-                    empty_trace(sender, dst, peer.nickname), packets, flows_expected_to_connect=expected_open_flows
+                    empty_trace(sender, dst, peer.host), packets, flows_expected_to_connect=expected_open_flows
                 )
                 path = replace(path, dns_and_quality_findings=[*untested_request_warnings(path)])
                 return await self._trace_failed_flows(sender, src, dst, ingress, backends, flows, path)
@@ -97,14 +97,14 @@ class LanPathChecker:
         if ownerless := [
             step for step in self._paths.collect_unreachable_reasons(src, dst) if step.has_code(codes.VIP_OWNERLESS)
         ]:
-            trace = empty_trace(src, dst, status.nickname)
+            trace = empty_trace(src, dst, status.host)
             return PathCheckResult(replace(trace, directions=[replace(trace.directions[0], steps=ownerless)]), [])
-        candidates = [owner] if owner else [*sorted(hosts), status.nickname]
+        candidates = [owner] if owner else [*sorted(hosts), status.host]
         bridge, path = await self._probe_from_bridge(candidates, dst, flows)
         return await self._trace_failed_flows(bridge, src, dst, ingress, backends, flows, path)
 
     async def _probe_from_bridge(
-        self, hosts: Sequence[str], dst: TraceEndpoint, flows: Sequence[TracedFlow]
+        self, hosts: Sequence[Host], dst: TraceEndpoint, flows: Sequence[TracedFlow]
     ) -> tuple[TraceEndpoint, PathCheckResult]:
         """Probe `dst` from the bridge of the first of `hosts` that has a route to `dst`. Also return that bridge."""
         flows = [replace(flow, runs_extra_tests=False) for flow in flows]  # the client has its own resolver
@@ -183,7 +183,9 @@ class LanPathChecker:
         async def follow(endpoint: TraceEndpoint) -> OneWayTrace:
             # Policy sees the client on the host at which the connection enters, even if that host masquerades it.
             is_masqueraded = (
-                server and endpoint.address in server.masqueraded_backends and ingress.host not in ("", endpoint.host)
+                server
+                and endpoint.address in server.masqueraded_backends
+                and ingress.host not in (NO_HOST, endpoint.host)
             )
             seen = find_bridge_endpoint(status, ingress.host, endpoint) if is_masqueraded else None
             is_owner = endpoint is ingress and endpoint.is_host

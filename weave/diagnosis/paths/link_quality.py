@@ -5,6 +5,7 @@ from contextlib import closing, suppress
 
 import trio
 
+from weave.api.diagnosis.findings import Host
 from weave.api.report import LinkCondition
 from weave.diagnosis.facts import ProbeBurstResult
 from weave.diagnosis.gather.bursts import MAX_TARGETS, PingBurstSender
@@ -25,16 +26,16 @@ class LinkQualityMeter:
     def __init__(
         self,
         status: Callable[[], RouterStatus],
-        measure: Callable[..., Awaitable[Mapping[str, ProbeBurstResult]]] | None = None,
+        measure: Callable[..., Awaitable[Mapping[Host, ProbeBurstResult]]] | None = None,
     ) -> None:
         self._get_status = status
         self._measure_links = measure or measure_links
-        self._hosts_ignoring_ping: set[str] = set()
+        self._hosts_ignoring_ping: set[Host] = set()
         """Hosts that do not answer echo requests, although their links work."""
 
     async def measure(
         self, status: RouterStatus, *, is_initiator: bool
-    ) -> tuple[RouterStatus, Mapping[str, ProbeBurstResult]]:
+    ) -> tuple[RouterStatus, Mapping[Host, ProbeBurstResult]]:
         """Return the router's status report at the time of the measurement, and the quality of each link."""
         bursts = await self._measure_links(status, is_initiator=is_initiator)
         if any(burst.has_consecutive_loss for burst in bursts.values()):
@@ -51,8 +52,8 @@ class LinkQualityMeter:
         return status, bursts
 
     async def _remeasure_after_failover(
-        self, status: RouterStatus, bursts: Mapping[str, ProbeBurstResult], *, is_initiator: bool
-    ) -> tuple[RouterStatus, Mapping[str, ProbeBurstResult]]:
+        self, status: RouterStatus, bursts: Mapping[Host, ProbeBurstResult], *, is_initiator: bool
+    ) -> tuple[RouterStatus, Mapping[Host, ProbeBurstResult]]:
         """Wait for the router to switch unresponsive links to another transport, then measure the links again.
 
         If no link switches within `DEAD_LINK_DETECTION_S`, assume that the links work and that the peers block ICMP.
@@ -87,8 +88,8 @@ def _is_sleeve_starting(status: RouterStatus) -> bool:
     return any(LinkCondition.SLEEVE_STARTING in link.condition_codes for link in status.links)
 
 
-async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[str, ProbeBurstResult]:
-    """Measure the links to other hosts with probe bursts; return the results by the nickname of the host."""
+async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[Host, ProbeBurstResult]:
+    """Measure the links to other hosts with probe bursts."""
     targets = choose_ping_targets(status, is_initiator=is_initiator)
 
     async def measure(version: int) -> Mapping[IPAddress, ProbeBurstResult]:
@@ -103,15 +104,15 @@ async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[
     }
 
 
-def choose_ping_targets(status: RouterStatus, *, is_initiator: bool) -> dict[IPAddress, str]:
-    """Map overlay IP to nickname for each host to probe. Only reachable hosts in the bridge's subnets qualify."""
+def choose_ping_targets(status: RouterStatus, *, is_initiator: bool) -> dict[IPAddress, Host]:
+    """Return the hosts to probe, by overlay IP. Only reachable hosts in the bridge's subnets qualify."""
     subnets = [address.network for address in status.bridge.addresses]
-    remaining: dict[str, str] = {
-        peer.name: peer.nickname
+    remaining: dict[str, Host] = {
+        peer.name: peer.host
         for peer in status.peers
         if peer.is_reachable and peer.name != status.peer_name and (is_initiator or status.peer_name < peer.name)
     }
-    targets: dict[IPAddress, str] = {}
+    targets: dict[IPAddress, Host] = {}
     for endpoint in status.endpoints:
         if not endpoint.is_host or endpoint.peer not in remaining or len(targets) == MAX_TARGETS:
             continue

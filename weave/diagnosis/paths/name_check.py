@@ -127,10 +127,10 @@ class NameChecker:
                 return None
             try:
                 steps, _ = await self.resolve_name_as_container(status, src, name, src)
-                faults = [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
+                faults = [replace(step, host=status.host) for step in steps if step.has_code(*RESOLVER_FAULTS)]
             except WeaveError as exc:
                 target = f"the resolver of {src.display_name}"
-                faults = [codes.ADDRESS_NOT_TESTED.finding(status.nickname, target=target, error=exc)]
+                faults = [codes.ADDRESS_NOT_TESTED.finding(status.host, target=target, error=exc)]
             return faults if self._reader.is_attached(src) else None
 
         local = [
@@ -140,7 +140,7 @@ class NameChecker:
         ]
         confs = zip(local, await self._reader.read_resolv_confs(local), strict=True)
         clients = [client for client, conf in confs if not weave_dns.isdisjoint(conf.servers)]
-        sampled, notes = sample_containers(status.nickname, "the resolver", clients)
+        sampled, notes = sample_containers(status.host, "the resolver", clients)
         faults_by_container = [faults for faults in await gather(check, sampled) if faults is not None]
         return [*escalate_if_dns_down_for_all(faults_by_container), *notes]
 
@@ -247,7 +247,7 @@ class NameChecker:
     ) -> tuple[list[Finding], list[IPAddress]]:
         """Return the findings about the nameservers' responses, and the addresses that the client uses."""
         dns, known = status.dns, [record.ip for record in rows]
-        lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
+        lost = dst.host.nickname if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
         weave_dns = [] if dns is None else [*map(str, status.bridge.ips), *dns.anycast_server_ips]
         is_weave_name = dst is not None or is_weave_dns_name(status, name)
         upstream = dns.upstream_servers if dns and not is_weave_name else ()

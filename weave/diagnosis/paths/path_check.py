@@ -19,12 +19,13 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.monitoring.flows import FlowReport
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.defaults import MAX_PORT
+from weave.diagnosis.categories import QUALITY
 from weave.diagnosis.checks.traffic_check import TrafficChecker
 from weave.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.diagnosis.findings.paths.packets import explain_send_error
@@ -32,7 +33,7 @@ from weave.diagnosis.findings.paths.path_warnings import select_path_warnings
 from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
 from weave.diagnosis.gather import kernel
 from weave.diagnosis.judge.path_findings import partly_tested_warnings, untested_request_warnings
-from weave.diagnosis.judge.path_verdict import FIREWALL_DENIALS, QUALITY, SILENT_UDP, is_path_working, list_faults
+from weave.diagnosis.judge.path_verdict import FIREWALL_DENIALS, SILENT_UDP, is_path_working, list_faults
 from weave.diagnosis.judge.reassessment import reassess_ping_findings, reassess_sctp_probes
 from weave.diagnosis.paths.name_check import NameChecker
 from weave.diagnosis.paths.prober import ContainerProber
@@ -353,9 +354,9 @@ class PathChecker:
         )
 
 
-def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TwoWayTrace:
+def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: Host) -> TwoWayTrace:
     """Return a trace that has no steps yet. `host` sends the probes."""
-    return TwoWayTrace(src, dst, [OneWayTrace(src.peer, host)])
+    return TwoWayTrace(src, dst, [OneWayTrace(host)])
 
 
 def _port_not_forwarded_steps(dst: TraceEndpoint, flow: TracedFlow) -> list[Finding]:

@@ -15,6 +15,7 @@ from weave.api.diagnosis.findings import Finding, Qualifier
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import RpcChannel
+from weave.diagnosis.categories import QUALITY
 from weave.diagnosis.facts import ProbeBurstResult
 from weave.diagnosis.findings.hosts.host import EXTERNAL, hosts_by_underlay_ip
 from weave.diagnosis.findings.hosts.underlay import add_gateway_fault
@@ -45,7 +46,6 @@ from weave.diagnosis.gather.probes import (
     probe_large_segments,
 )
 from weave.diagnosis.gather.underlay import resolve_gateway_macs
-from weave.diagnosis.judge.path_verdict import QUALITY
 from weave.diagnosis.paths.capture import (
     CaptureClient,
     CaptureServer,
@@ -163,7 +163,7 @@ class ContainerProber:
         names = src.display_name, dst.display_name
         last_host = src.host if dst.virtual_server else dst.host
         result = _summarise_probes(
-            flow, names, sent.outcomes, sent.hops, last_host, hairpin=is_hairpin(status, src, dst)
+            flow, names, sent.outcomes, sent.hops, last_host.nickname, hairpin=is_hairpin(status, src, dst)
         )
         if dst.kind is EndpointKind.EXTERNAL:
             if pods := _find_pod_targets(status, sent.outcomes):  # the caller checks the paths to the pods
@@ -184,7 +184,7 @@ class ContainerProber:
             entry = _find_conntrack_entry(sent.outcomes)
             if entry is None or entry.server_address == dst.address:  # kube-proxy may DNAT the probes to a pod
                 egress = egress_ip_findings(
-                    result, src, watched.address, watched.host, entry.snat_address if entry else None
+                    result, src, watched.address, watched.host.nickname, entry.snat_address if entry else None
                 )
         if flow.protocol == "icmp" and result.verdict.has_code(codes.PROBES_LOST_IN_TUNNEL):  # the pings are one flow
             return result, await self._find_dead_flows(src, dst, source)
@@ -301,9 +301,7 @@ class ContainerProber:
         if (target := find_target()) is not None:
             is_own_port = kernel.find_route(dst.address).device == "lo"  # a host may forward its own ports
             return (
-                None
-                if is_own_port
-                else third_party_dnat_finding(status, flow.display_name, dst, status.nickname, *target)
+                None if is_own_port else third_party_dnat_finding(status, flow.display_name, dst, status.host, *target)
             )
         if (
             sent.hops
@@ -466,10 +464,10 @@ class ContainerProber:
         if not hops[0].probe_count and (route.gateway or not kernel.is_neighbour_unresolved(dst.address)):
             return None  # this host's own firewall, NAT or dead gateway kept the probes from the LAN
         hops = [replace(hops[0], host=host), *hops[1:][-1:]]
-        packets = _summarise_probes(flow, (host, dst.display_name), outcomes, hops, ingress.host)
+        packets = _summarise_probes(flow, (host, dst.display_name), outcomes, hops, ingress.host.nickname)
         size = min(outcome.mss for outcome in outcomes)
         if fault := explain_lan_probe_loss(
-            packets, dst.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay
+            packets, dst.address, ingress.host.nickname if ingress.is_host else "", is_overlay=is_overlay
         ):
             packets = replace(packets, verdict=fault)
         elif size and packets.answered_count and flow.runs_extra_tests and not is_overlay:
@@ -520,7 +518,7 @@ class ContainerProber:
                 detects_proxy=detects_proxy,
                 wait_until_lost=partial(self._wait_until_ping_is_lost, probe) if is_plain_ping else trio.sleep_forever,
             )
-            here = omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
+            here = omit_idle_tunnel_hops(counter.counts_per_hop(src.host.nickname))
         is_prompt = all(outcome.status == ANSWERED and outcome.rtt_s < PROMPT_RTT_S for outcome in outcomes)
         if flow.protocol == "tcp" and is_prompt:
             self._prompt_paths.append((probe.source, probe.destination, trio.current_time()))
@@ -639,7 +637,7 @@ def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint 
     egress = egress_ip_of(status, src)
     if egress is not None and egress.via_host:  # only that host's kernel knows the source
         return None
-    owner = find_bridge_endpoint(status, egress.owner, src) if egress and egress.owner else None
+    owner = find_bridge_endpoint(status, status.find_host(egress.owner), src) if egress and egress.owner else None
     return replace(owner, address=egress.address) if egress and owner else None
 
 

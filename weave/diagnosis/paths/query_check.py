@@ -46,7 +46,7 @@ class QueryChecker:
         """Return the DNS faults of the local containers, with their causes."""
         faults = await self._name_checker.check_local_resolvers(status)
         queries = await self.follow_unanswered_queries(status, faults)
-        return [explain_failed_lookup(fault, queries).reported_by(status.nickname) for fault in faults]
+        return [explain_failed_lookup(fault, queries).reported_by(status.host) for fault in faults]
 
     async def follow_unanswered_queries(
         self, status: RouterStatus, findings: Sequence[Finding], client_name: str = ""

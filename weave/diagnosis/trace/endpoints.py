@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from weave.api import codes
-from weave.api.diagnosis.findings import ContainerRef, Finding
+from weave.api.diagnosis.findings import NO_HOST, ContainerRef, Finding, Host
 from weave.api.diagnosis.trace import TraceEndpointReport
 from weave.api.diagnosis.virtual_servers import VirtualServer
 from weave.api.errors import NotFound
@@ -90,9 +90,9 @@ class TraceEndpoint:
         return self.kind in (EndpointKind.CONTAINER, EndpointKind.HOST)
 
     @property
-    def host(self) -> str:
-        """Return the nickname of the endpoint's host; empty if there is no endpoint."""
-        return "" if self.overlay_endpoint is None else self.overlay_endpoint.nickname or self.overlay_endpoint.peer
+    def host(self) -> Host:
+        """Return the endpoint's host; `NO_HOST` if there is no endpoint."""
+        return NO_HOST if self.overlay_endpoint is None else self.overlay_endpoint.host
 
     @property
     def is_load_balanced(self) -> bool:
@@ -120,7 +120,7 @@ class TraceEndpoint:
     def display_name(self) -> str:
         """Return the display name for messages."""
         if self.is_host:
-            return self.host
+            return self.host.nickname
         return self.user_argument if self.overlay_endpoint or self.virtual_server else str(self.address)
 
     @property
@@ -419,15 +419,15 @@ def refers_to_container(arg: str, container: ContainerRef) -> bool:
     )
 
 
-def find_bridge_endpoint(status: RouterStatus, host: str, neighbour: TraceEndpoint) -> TraceEndpoint | None:
+def find_bridge_endpoint(status: RouterStatus, host: Host, neighbour: TraceEndpoint) -> TraceEndpoint | None:
     """Return a host's bridge address with the IP version of `neighbour`, preferably in its most specific subnet."""
     candidates = [
         (
             address.network.prefixlen if neighbour.address in address.network else -1,
-            TraceEndpoint(host, address.ip, endpoint),
+            TraceEndpoint(host.nickname, address.ip, endpoint),
         )
         for endpoint in status.endpoints
-        if endpoint.is_host and endpoint.nickname == host
+        if endpoint.is_host and endpoint.host == host
         for address in endpoint.addresses
         if address.version == neighbour.address.version
     ]

@@ -241,7 +241,7 @@ class KernelStateReader:
             for (attachment, _), inside in zip(inspected, confirmed, strict=True)
         ]
         unknown = {attachment.container for attachment in attachments if attachment.netns is None}
-        return facts, [*unread_container_findings(self._get_status().nickname, names, errors, unknown)]
+        return facts, [*unread_container_findings(self._get_status().host, names, errors, unknown)]
 
     def _build_container_facts(
         self, attachment: ContainerAttachment, display_name: str, inside: InterfaceState, mtus: Mapping[str, int]

@@ -6,6 +6,7 @@
               "u": the qualifiers of each finding; "z": for each flow, the [IP, port] of the pods behind a ClusterIP;
               "c": list of [index of a finding, container id, name]; "cw": the workload of each such container;
               "ca": for each finding, the ids of the affected containers; "cs": the sites that fail with it;
+              "cp": for each finding, the peer name of the remote host. 4.0.0 sends only the nickname;
               "j": for each step nil, or its lookup: [client IP, name, IPs, unresponsive nameservers, whether TCP]
 
 Unknown keys are ignored. Strings that are shown to users must be printable and are limited in length.
@@ -17,12 +18,14 @@ from typing import Any
 
 from weave.api import codes
 from weave.api.diagnosis.check import LABELS, HopKind
-from weave.api.diagnosis.findings import Basis, ContainerRef, Finding, NameLookup, Qualifier
+from weave.api.diagnosis.findings import Basis, ContainerRef, Finding, Host, NameLookup, Qualifier
 from weave.api.diagnosis.severity import NOTE, OK, as_reported, severity_of
+from weave.api.diagnosis.subjects import with_workload
 from weave.api.diagnosis.trace import SYMBOLS
 from weave.defaults import MAX_PORT
 from weave.diagnosis.facts import ComparedHostSettings
 from weave.diagnosis.results import CapturePoint, HopPacketCounts, ProbeResult
+from weave.diagnosis.status import RouterStatus
 from weave.diagnosis.trace.path import ANY_FLOW, TracedFlow
 from weave.model.addresses import IPAddress
 from weave.schema import (
@@ -221,7 +224,7 @@ def encode_findings(findings: Sequence[Finding], *, with_untested: bool = False)
     rows: list[list[str]] = []
     affected = [sorted(finding.affected_ids)[:MAX_AFFECTED] for finding in known]
     for finding in known:
-        texts = (finding.cause, finding.remedy, finding.fix_command, finding.evidence, finding.other_host)
+        texts = (finding.cause, finding.remedy, finding.fix_command, finding.evidence, finding.other_host.nickname)
         rows.append([severity_of(finding), finding.category, *(part[:MAX_TEXT] for part in texts)])
         if sum(len(part) for columns in (*rows, *affected[: len(rows)]) for part in columns) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
@@ -238,6 +241,8 @@ def encode_findings(findings: Sequence[Finding], *, with_untested: bool = False)
         body["cw"] = [container.workload[:MAX_TEXT] for container in containers.values()]
     if any(finding.sites for finding in sent):
         body["cs"] = [_SITES.encode(tuple(sorted(finding.sites))) for finding in sent]
+    if any(finding.other_host for finding in sent):
+        body["cp"] = [finding.other_host.peer for finding in sent]
     if any(affected):
         body["ca"] = affected[: len(rows)]
     return body
@@ -247,13 +252,14 @@ def _is_untested(finding: Finding) -> bool:
     return codes.basis_of(finding) is Basis.NOT_TESTED
 
 
-def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
-    """Decode the findings of another host; raise `WireError` if they are invalid."""
+def decode_findings(body: Mapping[str, object], host: Host, status: RouterStatus) -> list[Finding]:
+    """Decode the findings of another host, with the hosts and workloads of `status`; raise `WireError` if invalid."""
     rows = expect_list(body.get("g"), "findings", max_len=MAX_FINDINGS)
     qualifiers = expect_list(body.get("u"), "qualifiers of findings", size=len(rows))
+    remote_peers = expect_list(body.get("cp", [""] * len(rows)), "remote peers", size=len(rows))
     findings = [
-        _decode_finding(host, *columns)
-        for columns in zip(rows, _decode_finding_codes(body, len(rows)), qualifiers, strict=True)
+        _decode_finding(status, host, *columns)
+        for columns in zip(rows, _decode_finding_codes(body, len(rows)), qualifiers, remote_peers, strict=True)
     ]
     containers = list_of(row(integer(0, len(findings) - 1), _LONG_TEXT, _LONG_TEXT), len(findings))
     named = containers.decode(body.get("c"), "containers")
@@ -263,7 +269,7 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
         findings[index] = replace(findings[index], container=container)
     affected = expect_list(body.get("ca", [[]] * len(rows)), "affected containers", size=len(rows))
     sites = expect_list(body.get("cs", [[]] * len(rows)), "failing sites", size=len(rows))
-    return [
+    findings = [
         replace(
             finding,
             affected_ids=frozenset(list_of(_LONG_TEXT, MAX_AFFECTED).decode(ids, "container ids")),
@@ -271,6 +277,7 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
         )
         for finding, ids, names in zip(findings, affected, sites, strict=True)
     ]
+    return [with_workload(finding, status.workloads) for finding in findings]
 
 
 def _decode_qualifiers(value: object) -> frozenset[Qualifier]:
@@ -279,8 +286,11 @@ def _decode_qualifiers(value: object) -> frozenset[Qualifier]:
     return frozenset(qualifier for qualifier in Qualifier if qualifier in names)
 
 
-def _decode_finding(host: str, value: object, code: str, qualifiers: object) -> Finding:
-    severity, category, cause, remedy, command, seen, other = _FINDING.decode(value, "a finding")
+def _decode_finding(
+    status: RouterStatus, host: Host, value: object, code: str, qualifiers: object, peer: object
+) -> Finding:
+    severity, category, cause, remedy, command, seen, nickname = _FINDING.decode(value, "a finding")
+    other = status.find_host(nickname, TEXT.decode(peer, "a peer"))
     finding = Finding(
         code, category, cause, remedy, command, seen, host, other, qualifiers=_decode_qualifiers(qualifiers)
     )

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field, replace
 
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import NO_HOST, Finding
 from weave.api.traffic.services import find_port
 from weave.defaults import MAX_PORT
 from weave.diagnosis.facts import (
@@ -103,7 +103,9 @@ def traces_to_run_on_gateway(
 ) -> list[tuple[TraceEndpoint, TraceEndpoint, TracedFlow]]:
     """Return what to trace on the owner of `src`'s egress IP, or on the other host whose LAN address is `dst`."""
     rule, hosts = egress_ip_of(status, src, dst), hosts_by_underlay_ip(status)
-    endpoint = find_bridge_endpoint(status, rule.owner if rule else hosts.get(dst.address, ""), src)
+    endpoint = find_bridge_endpoint(
+        status, status.find_host(rule.owner) if rule else hosts.get(dst.address, NO_HOST), src
+    )
     if endpoint is None or not is_external(status, dst):
         return []
     if rule:
@@ -114,7 +116,7 @@ def traces_to_run_on_gateway(
     return [
         (
             endpoint,
-            TraceEndpoint(src.host, address, None),
+            TraceEndpoint(src.host.nickname, address, None),
             replace(flow, is_return_path=True, lan_ingress_ip_and_port=(dst.address, flow.port)),
         )
         for address in sources

@@ -116,7 +116,7 @@ class PublishedPortTracer:
         steps = [forwarding.finding(frontend=frontend, container=name, port=server.port, client=last.source)]
         request = f"{client.address} {host_ip} {flow.display_name}"
         steps += await self._evaluate_policy(client, last, replace(flow, port=server.port), request)
-        directions.append(OneWayTrace(status.peer_name, status.nickname, steps))
+        directions.append(OneWayTrace(status.host, steps))
         return PublishedTrace(TwoWayTrace(src, dst, directions), frontend, flow.protocol, connections)
 
     async def _evaluate_policy(

@@ -154,7 +154,7 @@ def _egress_steps(path: TraceContext, host: HostNetnsFacts) -> Iterator[Finding]
     if route is not None and route.device == "lo":
         yield codes.ADDRESS_OF_HOST.finding(address=address)
     elif path.egress_ip is not None:
-        yield _egress_ip_step(path.egress_ip, unreachable_hosts(path.status))
+        yield _egress_ip_step(path.egress_ip, [host.nickname for host in unreachable_hosts(path.status)])
     elif (egress := _egress_ip_of_other_family(path)) is not None:
         yield codes.EGRESS_FAMILY_MISSING.finding(
             container=path.src.display_name, egress_ip=egress.address, version=address.version

@@ -11,7 +11,7 @@ from dataclasses import replace
 from shlex import quote
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, Qualifier
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCondition
 from weave.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsFactsForDestination
 from weave.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_recv_queue_finding
@@ -69,11 +69,9 @@ def _idle_timeout_steps(path: TraceContext) -> Iterator[Finding]:
 
 def _non_firewall_loss_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
-    kernel, host = path.kernel_state, path.status.nickname
+    kernel, host = path.kernel_state, path.status.host
     yield from process_and_disk_findings(HostFacts(sleeve_process=kernel.sleeve_process))
-    yield from map(
-        path.prefix_command_with_nsenter, tc_and_xfrm_findings(path.src.display_name, kernel.container_tc_and_xfrm)
-    )
+    yield from map(path.prefix_command_with_nsenter, tc_and_xfrm_findings(host, kernel.container_tc_and_xfrm))
     yield from tc_and_xfrm_findings(host, kernel.host_tc_and_xfrm)
 
 
@@ -121,7 +119,7 @@ def _interface_misconfiguration_steps(path: TraceContext, inside: ContainerLinkS
         ),
     )
     yield from container_findings(
-        "",
+        NO_HOST,
         [replace(kernel.container_facts, addresses=same_family, interface_state=state)],
         containers_by_ip(path.status),
         mtu=mtu,
@@ -217,7 +215,7 @@ def _listener_step(path: TraceContext, netns: NetnsFactsForDestination) -> Findi
         (listener for listener in listeners if listener.is_stuck and listener.serves_address(path.src.address)), None
     )
     if stuck is not None:
-        return stuck_recv_queue_finding("", display_name, stuck)
+        return stuck_recv_queue_finding(NO_HOST, display_name, stuck)
     if any(listener.serves_address(path.src.address) for listener in listeners):
         return codes.LISTENER_OK.finding(container=display_name, flow=flow.display_name)
     if listeners:

@@ -10,7 +10,7 @@ from functools import partial
 import trio
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body
 from weave.diagnosis.collectors import CheckChannel
 from weave.diagnosis.findings.runtime_advice import adapt_fix_to_runtime
@@ -25,7 +25,6 @@ from weave.diagnosis.trace.policy import NpcClient
 from weave.diagnosis.trace.steps import trace_steps
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.mesh.service import MeshService
-from weave.model.names import PeerName
 from weave.system.concurrency import gather
 from weave.system.recent import CachedResult
 from weave.system.shared_readings import max_reading_age_s
@@ -73,15 +72,13 @@ class Tracer:
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> OneWayTrace:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
-        assert src.overlay_endpoint is not None
-        peer, nickname = src.overlay_endpoint.peer, src.overlay_endpoint.nickname
         request = TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         steps = (
             await self._trace_locally(status, src, dst, flow)
             if src.is_local
-            else await self._trace_remotely(PeerName(peer), nickname, request)
+            else await self._trace_remotely(src.host, request)
         )
-        return OneWayTrace(peer, nickname, steps)
+        return OneWayTrace(src.host, steps)
 
     async def _trace_locally(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
@@ -102,16 +99,16 @@ class Tracer:
         read_resolv_conf = partial(self._reader.resolv_conf, src)
         return [*trace_steps(path), *await self.npc_client.trace_policy(status, src, dst, flow, read_resolv_conf)]
 
-    async def _trace_remotely(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[Finding]:
+    async def _trace_remotely(self, host: Host, request: TraceRequest) -> list[Finding]:
         """Request the steps of one direction from a remote router."""
-        if not self._mesh.core.is_reachable(peer):
-            return [codes.TRACE_HOST_UNREACHABLE.finding(nickname=nickname)]
+        if not self._mesh.core.is_reachable(host.peer):
+            return [codes.TRACE_HOST_UNREACHABLE.finding(nickname=host)]
         with trio.move_on_after(TIMEOUT_S):
             try:
-                return decode_steps(await self.rpc.call(peer, TRACE_REQUEST.to_map(request)))
+                return decode_steps(await self.rpc.call(host.peer, TRACE_REQUEST.to_map(request)))
             except RemoteError as exc:
-                return [codes.TRACE_RESPONSE_INVALID.finding(nickname=nickname, error=exc)]
-        return [codes.ROUTER_UNRESPONSIVE.finding(host=nickname)]
+                return [codes.TRACE_RESPONSE_INVALID.finding(nickname=host, error=exc)]
+        return [codes.ROUTER_UNRESPONSIVE.finding(host=host)]
 
     async def _handle_trace_request(self, request: Body) -> Mapping[str, Plain]:
         decoded = TRACE_REQUEST.from_map(request)

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from weave.api import codes
 from weave.api.diagnosis.absence import ABSENCES
-from weave.api.diagnosis.findings import NETWORK, Basis, Finding, FindingType, Qualifier, Scope, Subject
-from weave.api.diagnosis.subjects import Evaluation, list_running_workloads
+from weave.api.diagnosis.findings import NETWORK, Basis, Finding, FindingType, Host, Qualifier, Scope, Subject
+from weave.api.diagnosis.subjects import Evaluation, list_running_workloads, subject_of
 from weave.api.presence import HostState
 from weave.api.report import Report
 from weave.controllers.presence.view import Presence
@@ -144,6 +144,13 @@ class _SurveyBuilder:
         self._add_evidence(has_lost_host=has_lost_host)
         return self._survey
 
+    def _subject_of(self, finding: Finding) -> Subject:
+        """Return the subject of an incident. No round can check a forgotten host, or a host of another cluster."""
+        subject = subject_of(finding)
+        if subject.scope is Scope.REACHABILITY or finding.workload or subject.peers <= self._nicknames.keys():
+            return subject
+        return Subject(Scope.HOST, finding.host.peer) if finding.host.peer in self._nicknames else NETWORK
+
     def _add_fault(self, subject: Subject, finding: Finding, *, is_warning: bool = False) -> None:
         fault = Fault(finding, self._name_of(subject, finding), self._sites_of(subject, finding), is_warning)
         self._survey.faults.setdefault(FaultKey.of(subject, finding.code), fault)
@@ -153,8 +160,7 @@ class _SurveyBuilder:
         revoked = {*map(PeerName, self._observed.report.get("Revoked", ()))}
         self._survey.removed = {*revoked, *presence.in_state(HostState.REMOVED)}
         self._survey.removed.update(peer for peer, absence in self._absences.items() if absence.is_removed)
-        peers = self._evaluation.directory.peers
-        unresponsive = {peers.get(row.host): row for row in self._findings if row.has_code(*UNRESPONSIVE)}
+        unresponsive = {row.host.peer: row for row in self._findings if row.has_code(*UNRESPONSIVE)}
         for peer, name in self._nicknames.items():
             subject = Subject(Scope.REACHABILITY, peer)
             if peer in presence.connected:
@@ -163,34 +169,37 @@ class _SurveyBuilder:
                     self._add_fault(subject, finding, is_warning=finding in self._evaluation.warnings)
             elif peer not in self._absences and peer not in self._survey.removed:
                 finding_type = UNREACHABLE_BY_STATE.get(presence.state_of(peer), codes.PEER_UNREACHABLE)
-                self._add_fault(subject, finding_type.finding(name, peer=name), is_warning=not self._is_missed(peer))
+                self._add_fault(
+                    subject, finding_type.finding(Host(peer, name), peer=name), is_warning=not self._is_missed(peer)
+                )
         self._survey.failing.update(key.subject for key in self._survey.faults)
 
     def _is_missed(self, peer: PeerName) -> bool:
         """Return whether the check calls the loss of a host an error. It only warns of a host without containers."""
         errors = self._evaluation.errors
-        return any(peer in error.subject.peers or error.has_code(codes.MESH_ISOLATED) for error in errors)
+        return any(peer in self._subject_of(error).peers or error.has_code(codes.MESH_ISOLATED) for error in errors)
 
     def _add_errors(self, *, has_lost_host: bool) -> None:
         roots = {error.fault: error for error in self._evaluation.errors if not error.explained_by}
         for error in self._evaluation.errors:
-            if error.subject.scope is not Scope.HOST:
-                self._survey.failing.add(error.subject)
+            subject = self._subject_of(error)
+            if subject.scope is not Scope.HOST:
+                self._survey.failing.add(subject)
             root = roots.get(error.fault, error)
             # A drained host has no incident, and need not be the one that has a missing container.
             is_assumed = (
-                root.subject.scope is Scope.REACHABILITY
+                self._subject_of(root).scope is Scope.REACHABILITY
                 and error.has_code(*ABSENCES)
                 and not error.has_code(codes.SERVER_GONE)
             )
             is_symptom = (root is not error and not is_assumed) or (has_lost_host and error.has_code(*ABSENCES))
-            if not is_symptom and error.subject.peers <= self._checked:
-                self._add_fault(error.subject, error)
+            if not is_symptom and subject.peers <= self._checked:
+                self._add_fault(subject, error)
 
     def _add_warnings(self) -> None:
         """Report a stopped Docker, which hides all crashes."""
         for warning in self._evaluation.warnings:
-            subject = warning.subject
+            subject = self._subject_of(warning)
             if warning.has_code(codes.RUNTIME_UNRESPONSIVE) and subject.peer not in self._absences:
                 self._add_fault(subject, warning, is_warning=True)
             elif subject.scope is Scope.WORKLOAD and _may_still_fail(warning):
@@ -198,7 +207,9 @@ class _SurveyBuilder:
 
     def _add_evidence(self, *, has_lost_host: bool) -> None:
         survey = self._survey
-        survey.lasting = {FaultKey.of(row.subject, row.code) for row in self._findings if not _is_stopped(row)}
+        survey.lasting = {
+            FaultKey.of(self._subject_of(row), row.code) for row in self._findings if not _is_stopped(row)
+        }
         has_runtime = self._checked_hosts_without(*RUNTIME_NOT_INSPECTED)
         survey.inventoried = has_runtime & self._checked_hosts_without(codes.ADDRESS_NOT_TESTED)
         running = list_running_workloads(self._observed.report).values()
@@ -213,8 +224,7 @@ class _SurveyBuilder:
             survey.listed_sites = {site["Name"] for site in self._sites}
 
     def _checked_hosts_without(self, *types: FindingType) -> set[PeerName]:
-        peers = self._evaluation.directory.peers
-        return set(self._checked) - {peers.get(row.host) for row in self._findings if row.has_code(*types)}
+        return set(self._checked) - {row.host.peer for row in self._findings if row.has_code(*types)}
 
     def _name_of(self, subject: Subject, finding: Finding) -> str:
         host = self._nicknames.get(subject.peer, subject.peer)
@@ -234,9 +244,11 @@ class _SurveyBuilder:
         """Return the sites that fail for a cause. The finding about a lost host comes from presence, and has none."""
         roots = [row for row in self._findings if not row.explained_by]
         if subject.scope is Scope.REACHABILITY:
-            own = [row for row in roots if subject.peer in row.subject.peers or row.has_code(codes.MESH_ISOLATED)]
+            own = [
+                row for row in roots if subject.peer in self._subject_of(row).peers or row.has_code(codes.MESH_ISOLATED)
+            ]
         else:
-            own = [row for row in roots if (row.subject, row.code) == (subject, finding.code)]
+            own = [row for row in roots if (self._subject_of(row), row.code) == (subject, finding.code)]
         return tuple(sorted(finding.sites.union(*(row.sites for row in own))))
 
 

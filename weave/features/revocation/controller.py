@@ -16,7 +16,7 @@ import trio
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.api.errors import Conflict, NotFound
 from weave.api.revocation import RevocationHostReport, RevocationReport
 from weave.controllers.component import CheckInputs, Component
@@ -141,7 +141,7 @@ class RevocationController:
 
     def _list_findings(self) -> list[Finding]:
         is_outdated = self._password_at_next_start != self.accepted_passwords[0]
-        return [codes.PASSWORD_OUTDATED.finding(self._local_peer)] if is_outdated else []
+        return [codes.PASSWORD_OUTDATED.finding(Host.named(self._local_peer))] if is_outdated else []
 
     @property
     def accepted_passwords(self) -> tuple[str, ...]:

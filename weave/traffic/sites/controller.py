@@ -17,7 +17,7 @@ from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.diagnosis.absence import assumes_absence, defer_fix
 from weave.api.diagnosis.check import finding_to_json
-from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, Qualifier
+from weave.api.diagnosis.findings import THIS_HOST, ContainerRef, Finding, Host, Qualifier
 from weave.api.diagnosis.site_proxies import LocalProxy
 from weave.api.errors import Conflict, NotFound
 from weave.api.traffic.services import ServiceReport
@@ -396,13 +396,14 @@ class SiteController:
         nicknames = self._mesh.core.unique_nicknames()
         findings: list[tuple[list[str], Finding]] = [([], finding) for finding in self._list_proxy_findings()]
         for problem in view.sites.problems:
-            finding = replace(problem.finding, host=nicknames.get(problem.member.peer) or problem.member.peer)
+            peer = problem.member.peer
+            finding = replace(problem.finding, host=Host(peer, nicknames.get(peer) or peer))
             findings.append((sorted(problem.host_names) or [problem.member.container.name], finding))
         findings += label_findings
         unserved, unreachable = self._find_unserved_names(), self._unreachable_hosts()
         states = {row["State"] for site in view.sites.rows for row in site["Backends"]}
         if unserved or BackendState.UNREACHABLE in states or any(assumes_absence(finding) for _, finding in findings):
-            causes = (codes.PEER_UNREACHABLE.finding(other_host=host, peer=host) for host in unreachable)
+            causes = (codes.PEER_UNREACHABLE.finding(other_host=Host.named(host), peer=host) for host in unreachable)
             findings[:0] = [([], cause.qualified(Qualifier.UNCONFIRMED)) for cause in causes]
         return {
             "Sites": view.sites.rows,

@@ -7,7 +7,7 @@ from functools import partial
 import trio
 
 from weave.api.diagnosis.check import finding_to_json
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.api.traffic.sites import NO_SITES, ProxyType, SitesReport
 from weave.controllers.component import CheckInputs, Component, Stage
 from weave.controllers.lazy import OnDemandFeature
@@ -68,7 +68,7 @@ async def _read_unused_labels(core: RouterCore, controller: SiteController | Non
         attached = {attachment.container for attachment in core.containers.attachments()}
         proxy_types = () if controller is None else controller.settings().proxies.values()
         unused = unused_label_findings(running, attached, proxy_types)
-        return [(names, replace(finding, host=core.settings.nickname)) for names, finding in unused]
+        return [(names, replace(finding, host=Host.named(core.settings.nickname))) for names, finding in unused]
     return []
 
 

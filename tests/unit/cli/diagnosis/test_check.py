@@ -17,6 +17,7 @@ import pytest
 from tests.scripts import read_script
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
+from tests.unit.diagnosis.hosts import HOST1, HOST2
 from weave.api import codes
 from weave.api.diagnosis.findings import ContainerRef, Finding
 from weave.api.traffic.sites import NO_SITES
@@ -39,8 +40,8 @@ def test_a_broken_path_ends_with_1_and_shows_where_packets_were_seen(router: Fak
     assert "the veth of c1 on h1       3        0" in result.stdout
 
 
-STARTING = [codes.STILL_STARTING.finding("h2", target="blog/db")]
-STOPPED = [codes.CONTAINER_NOT_RUNNING.finding("h2", container="db", status="Exited (0)")]
+STARTING = [codes.STILL_STARTING.finding(HOST2, target="blog/db")]
+STOPPED = [codes.CONTAINER_NOT_RUNNING.finding(HOST2, container="db", status="Exited (0)")]
 
 
 @pytest.mark.parametrize(
@@ -59,7 +60,7 @@ def test_wait_repeats_until_nothing_is_starting(
     router: FakeControl,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    reports = (build_report(NetworkObservations(findings, ["h1"])) for findings in results)
+    reports = (build_report(NetworkObservations(findings, [HOST1])) for findings in results)
     delays: list[float] = []
     monkeypatch.setattr(check, "_run_check", lambda *_: next(reports))
     monkeypatch.setattr(check, "time", SimpleNamespace(sleep=delays.append, monotonic=lambda: sum(delays)))
@@ -178,7 +179,7 @@ def test_conflicting_arguments_are_a_usage_error(socket_path: Path, run: Run, li
 @pytest.fixture
 def crashed(router: FakeControl, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let root's check find a crashed container."""
-    observed = NetworkObservations([replace(STOPPED[0], container=ContainerRef("c9", "db"))], ["h1"])
+    observed = NetworkObservations([replace(STOPPED[0], container=ContainerRef("c9", "db"))], [HOST1])
     monkeypatch.setattr(check, "_run_check", lambda *_args, record=False: build_report(observed, record=record))
     monkeypatch.setattr(os, "geteuid", lambda: 0)
 

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from tests.unit.diagnosis.builders import check_report
+from tests.unit.diagnosis.hosts import HOST1, HOST2
 from tests.unit.diagnosis.probed_paths import DROP, OPEN, SHUT, path
 from weave.api import codes
 from weave.api.diagnosis.findings import Breakdown
@@ -15,7 +16,7 @@ SCREEN = Terminal(80, False)
 
 
 def test_a_finding_has_a_verdict_with_its_code_and_shows_its_command_once() -> None:
-    finding = codes.PROCESS_STOPPED.finding("h2", name="router", pid=7)
+    finding = codes.PROCESS_STOPPED.finding(HOST2, name="router", pid=7)
     assert render_page(check_report([finding], hosts=["h2"], unresponsive=(), summary=""), SCREEN).splitlines() == [
         "BROKEN[process-stopped] on h2: the router process 7 is stopped (state T), for example by SIGSTOP",
         "  fix:    the command below resumes it",
@@ -37,7 +38,7 @@ def test_the_evidence_of_a_broken_path_is_shown_once() -> None:
 
 def test_a_healthy_check_is_one_line_that_says_what_was_not_tested() -> None:
     notes = [
-        codes.LINK_BEHIND_NAT.finding("h1", peer="h2"),
+        codes.LINK_BEHIND_NAT.finding(HOST1, peer="h2"),
         codes.EXTERNAL_PATH_NOT_TESTED.finding(addresses="203.0.113.80"),
     ]
     assert render_page(check_report(notes, hosts=["h1"], summary="1 host"), SCREEN) == (
@@ -49,9 +50,9 @@ def test_a_healthy_check_is_one_line_that_says_what_was_not_tested() -> None:
 
 
 def test_each_cause_is_a_block_with_its_symptoms_and_no_warning_is_hidden() -> None:
-    symptom = replace(codes.PEER_UNREACHABLE.finding("h1", peer="h2"), explained_by="npc-stopped")
-    timeout = codes.HOST_CHECK_TIMED_OUT.finding("h2", what="the firewall", error="no result")
-    report = check_report([codes.NPC_STOPPED.finding("h1"), *[symptom] * 5, timeout], hosts=["h1"])
+    symptom = replace(codes.PEER_UNREACHABLE.finding(HOST1, peer="h2"), explained_by="npc-stopped")
+    timeout = codes.HOST_CHECK_TIMED_OUT.finding(HOST2, what="the firewall", error="no result")
+    report = check_report([codes.NPC_STOPPED.finding(HOST1), *[symptom] * 5, timeout], hosts=["h1"])
     assert render_page(report, SCREEN).splitlines()[1:] == [
         *["  symptom:  on h1: the router of h2 cannot be reached"] * 3,
         "  symptom:  --verbose shows 2 more",
@@ -66,7 +67,7 @@ def test_each_cause_is_a_block_with_its_symptoms_and_no_warning_is_hidden() -> N
 
 def test_a_cause_that_differs_between_hosts_has_one_line_for_each_host() -> None:
     breakdown = Breakdown("no host can own the VIP", (("h1", "drained"), ("h2", "no carrier")))
-    fault = replace(codes.VIP_FAULT.finding("h1", message="one long sentence"), breakdown=breakdown)
+    fault = replace(codes.VIP_FAULT.finding(HOST1, message="one long sentence"), breakdown=breakdown)
     assert render_page(check_report([fault], hosts=["h1"]), SCREEN).splitlines() == [
         "BROKEN[vip-fault] on h1: no host can own the VIP",
         "  h1:   drained",

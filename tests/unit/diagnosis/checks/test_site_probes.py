@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from tests.unit.api.fake import ME, YOU, report
+from tests.unit.diagnosis.hosts import HOST1
 from weave.diagnosis.checks.site_probes import Visits, observe_sites
 from weave.diagnosis.observations import IngressProbe
 from weave.diagnosis.status import parse_status
@@ -51,7 +52,7 @@ async def test_a_visit_replaces_the_path_to_its_backend(
 
     async def visit() -> None:
         await trio.sleep(visit_s)
-        visits.finish([IngressProbe("h1", ip, "e/t", answering_backends=[(ip_address(ip), 80)]) for ip in answering])
+        visits.finish([IngressProbe(HOST1, ip, "e/t", answering_backends=[(ip_address(ip), 80)]) for ip in answering])
 
     checker: Any = SimpleNamespace(probe_and_trace=probe_and_trace, is_starting=None)
     async with trio.open_nursery() as nursery:

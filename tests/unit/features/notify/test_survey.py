@@ -9,7 +9,8 @@ from tests.unit.api.fake import SERVICE
 from tests.unit.controllers.presence.snapshots import connected_presence
 from tests.unit.features.notify.observations import container, crash, endpoint, observe
 from weave.api import codes
-from weave.api.diagnosis.findings import NETWORK, ContainerRef, Finding, Qualifier, Scope, Subject
+from weave.api.diagnosis.findings import NETWORK, NO_HOST, ContainerRef, Finding, Host, Qualifier, Scope, Subject
+from weave.api.diagnosis.subjects import subject_of
 from weave.diagnosis.observations import ConnectionObservations, DependencyObservations, IngressProbe
 from weave.features.notify.gossip import Absence, Incident
 from weave.features.notify.messages import describe_fault
@@ -19,20 +20,21 @@ from weave.traffic.services.findings import service_findings
 
 P1, P2, P3 = map(PeerName, ("p1", "p2", "p3"))
 NICKNAMES = {P1: "vps", P2: "home2", P3: "office1"}
+VPS, HOME, OFFICE = (Host(peer, nickname) for peer, nickname in NICKNAMES.items())
 DATABASE = Subject(Scope.WORKLOAD, P2, "shop/db")
 WEB = Subject(Scope.WORKLOAD, P1, "shop/web")
 HOME2 = Subject(Scope.HOST, P2)
 LINK = Subject(Scope.LINK, P1, P2)
-RUNNING = [endpoint(P2, "home2")]
-FULL_DISK = codes.STATE_NOT_STORED.finding("home2", message="the disk is full")
-LINK_DOWN = codes.LINK_DOWN.finding("home2", other_host="vps", peer="vps", reason="no tunnel")
+RUNNING = [endpoint(HOME)]
+FULL_DISK = codes.STATE_NOT_STORED.finding(HOME, message="the disk is full")
+LINK_DOWN = codes.LINK_DOWN.finding(HOME, other_host=VPS, peer="vps", reason="no tunnel")
 START_FAILED = replace(
-    codes.CONTAINER_START_FAILED.finding("home2", container="shop-db-1", networks="shop", error="no address"),
-    container=container("home2"),
+    codes.CONTAINER_START_FAILED.finding(HOME, container="shop-db-1", networks="shop", error="no address"),
+    container=container(HOME),
 )
-UNREACHABLE = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
-DATABASE_DOWN = replace(crash("home2"), qualifiers=frozenset())
-DATABASE_GONE = codes.SERVER_GONE.finding("home2", address="10.32.0.5")
+UNREACHABLE = codes.PEER_UNREACHABLE.finding(VPS, other_host=HOME, peer="home2")
+DATABASE_DOWN = replace(crash(HOME), qualifiers=frozenset())
+DATABASE_GONE = codes.SERVER_GONE.finding(HOME, address="10.32.0.5")
 SITE_DOWN = codes.SITE_DOWN.finding(name="shop.example.com", states="shop-db-1 on home2 is unreachable").affecting(
     "db-of-home2"
 )
@@ -44,9 +46,9 @@ SITES = [
         "Backends": [{"ContainerID": "db-of-home2", "Container": "shop-db-1", "NickName": "home2"}],
     }
 ]
-SERVED = IngressProbe("vps", SHOP.name, "edge/traefik")
+SERVED = IngressProbe(VPS, SHOP.name, "edge/traefik")
 EXPIRED = replace(
-    SERVED, fault=codes.SITE_CERTIFICATE_MISSING.finding("vps", proxy="traefik", url=SHOP.name, error="expired")
+    SERVED, fault=codes.SITE_CERTIFICATE_MISSING.finding(VPS, proxy="traefik", url=SHOP.name, error="expired")
 )
 
 
@@ -56,7 +58,7 @@ def survey(*findings: Finding, lost: PeerName | None = None, absences=None, **in
 
 
 def dependency(error: Finding) -> DependencyObservations:
-    connection = ConnectionObservations("shop/web", "shop/db", "vps", findings=[error])
+    connection = ConnectionObservations("shop/web", "shop/db", VPS, findings=[error])
     return DependencyObservations(
         "web-of-vps", "shop/web does not reach shop/db", "shop/db", connection, server_ids=frozenset({"db-of-home2"})
     )
@@ -72,22 +74,22 @@ def outcome(result: Survey, subject: Subject, code: str = "") -> Outcome | None:
 
 def visit(site: str, service: str) -> IngressProbe:
     """Return a visit that a container of the VPS answers with 500."""
-    fault = codes.SITE_APPLICATION_ERROR.finding("vps", backend=service, name=site, response="the status 500")
-    return IngressProbe("vps", site, "edge/traefik", replace(fault, container=container("vps", service)))
+    fault = codes.SITE_APPLICATION_ERROR.finding(VPS, backend=service, name=site, response="the status 500")
+    return IngressProbe(VPS, site, "edge/traefik", replace(fault, container=container(VPS, service)))
 
 
 def test_a_crash_names_only_the_sites_whose_visits_have_failed() -> None:
     sites = [{"Name": name, "Project": "shop", "Backends": []} for name in ("a.example.com", SHOP.name)]
     inputs = {"dependencies": [dependency(DATABASE_DOWN)], "ingress": [visit("a.example.com", "web"), SERVED]}
-    [fault] = survey(crash("home2"), Sites=sites, **inputs).faults.values()
+    [fault] = survey(crash(HOME), Sites=sites, **inputs).faults.values()
     assert describe_fault(fault).endswith("Exited (3) 5 seconds ago. It affects a.example.com.")
 
 
 def test_a_dead_host_is_one_fault_that_affects_the_sites_of_other_hosts_too() -> None:
     states = [
-        kind.finding(host, other_host="home2", peer="home2")
+        kind.finding(host, other_host=HOME, peer="home2")
         for kind in (codes.PEER_UNREACHABLE, codes.PEER_DOWN)
-        for host in ("vps", "office1")
+        for host in (VPS, OFFICE)
     ]
     down = replace(SITE_DOWN, sites=frozenset({SHOP.name}))
     inputs = {"dependencies": [dependency(DATABASE_GONE)], "ingress": [visit("a.example.com", "web")], "Sites": SITES}
@@ -97,11 +99,9 @@ def test_a_dead_host_is_one_fault_that_affects_the_sites_of_other_hosts_too() ->
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_the_dead_links_of_one_host_are_one_fault_in_any_order(order: int) -> None:
-    links = [
-        codes.LINK_NO_REPLY.finding(host, other_host="home2", peer="home2", port=6783) for host in ("vps", "office1")
-    ]
-    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding("vps", proxy="p", url=SHOP.name, backend="db", error="timeout")
-    lost = replace(SERVED, fault=replace(fault, container=container("home2")))
+    links = [codes.LINK_NO_REPLY.finding(host, other_host=HOME, peer="home2", port=6783) for host in (VPS, OFFICE)]
+    fault = codes.SITE_BACKEND_UNRESPONSIVE.finding(VPS, proxy="p", url=SHOP.name, backend="db", error="timeout")
+    lost = replace(SERVED, fault=replace(fault, container=container(HOME)))
     [(key, found)] = survey(*links[::order], ingress=[lost], Endpoints=RUNNING).faults.items()
     assert (key.subject, found.sites) == (LINK, (SHOP.name,))
 
@@ -110,12 +110,12 @@ def test_the_dead_links_of_one_host_are_one_fault_in_any_order(order: int) -> No
     "result",
     [
         codes.ADDRESS_NOT_TESTED.finding(target="the connection", error="the check ran out of time"),
-        codes.CAUSE_UNKNOWN.finding("vps"),
+        codes.CAUSE_UNKNOWN.finding(VPS),
     ],
     ids=["not probed", "lost"],
 )
 def test_a_dead_link_explains_a_client_whose_probes_show_no_cause(result: Finding) -> None:
-    link = codes.LINK_NO_REPLY.finding("vps", other_host="home2", peer="home2", port=6783)
+    link = codes.LINK_NO_REPLY.finding(VPS, other_host=HOME, peer="home2", port=6783)
     inputs = {"dependencies": [dependency(result)], "ingress": [visit("a.example.com", "web")], "Endpoints": RUNNING}
     [(key, fault)] = survey(link, **inputs).faults.items()
     assert (key.subject, fault.sites) == (LINK, ("a.example.com",))
@@ -129,54 +129,54 @@ def test_an_absent_host_that_only_the_ring_names_is_a_fault_until_it_is_removed(
 
 
 def test_a_client_that_crashes_with_its_server_is_no_root_cause() -> None:
-    result = survey(crash("home2"), crash("vps", "web"), dependencies=[dependency(DATABASE_DOWN)])
+    result = survey(crash(HOME), crash(VPS, "web"), dependencies=[dependency(DATABASE_DOWN)])
     assert subjects(result) == [DATABASE]
     assert outcome(result, WEB) is None
 
 
 def test_a_client_that_crashes_with_the_host_of_its_server_is_no_root_cause() -> None:
-    client, dependencies = crash("vps", "web"), [dependency(DATABASE_GONE)]
+    client, dependencies = crash(VPS, "web"), [dependency(DATABASE_GONE)]
     assert subjects(survey(client, dependencies=dependencies, lost=P2)) == [Subject(Scope.REACHABILITY, P2)]
-    assert subjects(survey(client, codes.RUNTIME_UNRESPONSIVE.finding("home2"), dependencies=dependencies)) == [HOME2]
+    assert subjects(survey(client, codes.RUNTIME_UNRESPONSIVE.finding(HOME), dependencies=dependencies)) == [HOME2]
 
 
 def test_a_denial_is_a_fault_of_its_client() -> None:
-    denial = codes.POLICY_DENIES.finding("home2", flow="tcp/5432", direction="the connection", error="", request="")
-    assert [*survey(crash("vps", "web"), dependencies=[dependency(denial)]).faults] == [(WEB, denial.code)]
+    denial = codes.POLICY_DENIES.finding(HOME, flow="tcp/5432", direction="the connection", error="", request="")
+    assert [*survey(crash(VPS, "web"), dependencies=[dependency(denial)]).faults] == [(WEB, denial.code)]
 
 
 @pytest.mark.parametrize("cause", [DATABASE_GONE, replace(DATABASE_DOWN, container=None)], ids=["removed", "stopped"])
 def test_a_crash_is_reported_as_the_fault_of_its_missing_server(cause: Finding) -> None:
-    [(key, fault)] = survey(crash("vps", "web"), dependencies=[dependency(cause)]).faults.items()
+    [(key, fault)] = survey(crash(VPS, "web"), dependencies=[dependency(cause)]).faults.items()
     assert key == (DATABASE, cause.code)
     assert describe_fault(fault).startswith(f"BROKEN on home2: shop/web does not reach shop/db: {cause.cause}.")
 
 
 def test_an_unrelated_fault_hides_no_crash() -> None:
-    result = survey(crash("vps", "web"), crash("home2", "cache"), FULL_DISK, dependencies=[dependency(DATABASE_GONE)])
+    result = survey(crash(VPS, "web"), crash(HOME, "cache"), FULL_DISK, dependencies=[dependency(DATABASE_GONE)])
     assert {*subjects(result)} == {DATABASE, Subject(Scope.WORKLOAD, P2, "shop/cache"), HOME2}
 
 
 def test_a_finding_is_recognised_by_its_container_and_not_by_its_words() -> None:
-    hung = codes.SERVER_NOT_ACCEPTING.finding("home2", port=5432, container="shop/db", waiting=3)
+    hung = codes.SERVER_NOT_ACCEPTING.finding(HOME, port=5432, container="shop/db", waiting=3)
     reported = [replace(hung, cause=name).affecting(f"{name}-of-home2") for name in ("db", "cache")]
     presence = connected_presence(P1, NICKNAMES.keys())
-    errors = observe(NICKNAMES, presence, [crash("vps", "web"), *reported], [dependency(hung)]).evaluation.errors
+    errors = observe(NICKNAMES, presence, [crash(VPS, "web"), *reported], [dependency(hung)]).evaluation.errors
     causes = [error.cause for error in errors if error.code == hung.code]
     assert causes == [f"shop/web does not reach shop/db: {hung.cause}", "cache"]
 
 
 def test_each_cause_on_a_host_is_a_fault_of_its_own() -> None:
-    other = codes.RECONCILE_FAILED.finding("home2", message="another error")
+    other = codes.RECONCILE_FAILED.finding(HOME, message="another error")
     assert [*survey(FULL_DISK, other).faults] == [(HOME2, FULL_DISK.code), (HOME2, other.code)]
 
 
 def test_two_hosts_with_one_nickname_are_two_subjects() -> None:
     twins = {P1: "vps", P2: "twin", P3: "twin"}
-    running = [endpoint(P2, "home2"), endpoint(P3, "office1")]
-    crashes = [replace(crash(host), host="twin") for host in ("home2", "office1")]
+    running = [endpoint(HOME), endpoint(OFFICE)]
+    crashes = [replace(crash(host), host=replace(host, nickname="twin")) for host in (HOME, OFFICE)]
     observed = observe(twins, connected_presence(P1, twins.keys()), crashes, Endpoints=running)
-    assert [error.subject.peer for error in observed.evaluation.errors] == [P2, P3]
+    assert [subject_of(error).peer for error in observed.evaluation.errors] == [P2, P3]
 
 
 def test_a_failure_in_the_proxy_is_a_fault_of_the_site() -> None:
@@ -184,8 +184,8 @@ def test_a_failure_in_the_proxy_is_a_fault_of_the_site() -> None:
 
 
 def test_a_lost_host_hides_only_its_symptoms() -> None:
-    unreachable = codes.PEER_UNREACHABLE.finding("vps", other_host="home2", peer="home2")
-    result = survey(unreachable, SITE_DOWN, replace(FULL_DISK, host=""), lost=P2, Sites=SITES)
+    unreachable = codes.PEER_UNREACHABLE.finding(VPS, other_host=HOME, peer="home2")
+    result = survey(unreachable, SITE_DOWN, replace(FULL_DISK, host=NO_HOST), lost=P2, Sites=SITES)
     assert subjects(result) == [Subject(Scope.REACHABILITY, P2), NETWORK]
     assert subjects(survey(SITE_DOWN, Sites=SITES, Endpoints=RUNNING)) == [DATABASE]
 
@@ -195,7 +195,7 @@ def test_a_warning_and_a_drained_host_are_no_faults() -> None:
 
 
 @pytest.mark.parametrize(
-    ("cause", "lost"), [(crash("home2", "proxy"), None), (UNREACHABLE, P2)], ids=["crash", "dead host"]
+    ("cause", "lost"), [(crash(HOME, "proxy"), None), (UNREACHABLE, P2)], ids=["crash", "dead host"]
 )
 def test_the_loss_of_the_proxy_affects_all_sites(cause: Finding, lost: PeerName | None) -> None:
     missing = codes.SITE_PROXY_MISSING.finding(workload="shop/proxy").qualified(Qualifier.UNCONFIRMED)
@@ -205,8 +205,8 @@ def test_the_loss_of_the_proxy_affects_all_sites(cause: Finding, lost: PeerName 
 
 
 def test_disabled_forwarding_is_one_fault_for_all_published_ports() -> None:
-    ports = [codes.PUBLISHED_PORT_DEAD.finding("vps", target=port, client="home2") for port in (80, 443)]
-    disabled = codes.FORWARDING_DISABLED.finding("vps", name="net.ipv4.ip_forward")
+    ports = [codes.PUBLISHED_PORT_DEAD.finding(VPS, target=port, client="home2") for port in (80, 443)]
+    disabled = codes.FORWARDING_DISABLED.finding(VPS, name="net.ipv4.ip_forward")
     assert [key.code for key in survey(*ports, disabled).faults] == [disabled.code]
 
 
@@ -217,21 +217,21 @@ def test_a_drained_host_hides_no_missing_proxy() -> None:
 
 
 def test_a_host_without_peers_is_not_the_cause_of_its_outages() -> None:
-    alone = codes.MESH_ISOLATED.finding("vps", port=6783).qualified(Qualifier.UNUSED)
-    dead = codes.PUBLISHED_PORT_DEAD.finding("vps", target="tcp/80", client="vps")
+    alone = codes.MESH_ISOLATED.finding(VPS, port=6783).qualified(Qualifier.UNUSED)
+    dead = codes.PUBLISHED_PORT_DEAD.finding(VPS, target="tcp/80", client="vps")
     missing = codes.SITE_PROXY_MISSING.finding(workload="edge/traefik")
     assert {key.code for key in survey(alone, dead, missing).faults} == {dead.code, missing.code}
 
 
 def test_a_stopped_docker_is_a_fault_unless_its_host_is_drained() -> None:
-    outage = codes.RUNTIME_UNRESPONSIVE.finding("home2")
+    outage = codes.RUNTIME_UNRESPONSIVE.finding(HOME)
     assert describe_fault(survey(outage).faults[FaultKey(HOME2, outage.code)]).startswith(
         "WARNING on home2: Docker is stopped"
     )
     assert not survey(outage, absences={P2: Absence(is_removed=False)}).faults
 
 
-DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("home2")
+DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding(HOME)
 
 
 @pytest.mark.parametrize(
@@ -239,8 +239,8 @@ DOCKER_STOPPED = codes.RUNTIME_UNRESPONSIVE.finding("home2")
     [
         ([UNREACHABLE], P2, "BROKEN"),
         ([UNREACHABLE.qualified(Qualifier.UNUSED)], P2, "WARNING"),
-        ([codes.MESH_ISOLATED.finding("vps", other_host="office1", port=6783)], P2, "BROKEN"),
-        ([codes.ROUTER_UNRESPONSIVE.finding("home2", other_host="vps", host="home2")], None, "WARNING"),
+        ([codes.MESH_ISOLATED.finding(VPS, other_host=OFFICE, port=6783)], P2, "BROKEN"),
+        ([codes.ROUTER_UNRESPONSIVE.finding(HOME, other_host=VPS, host="home2")], None, "WARNING"),
         ([DOCKER_STOPPED], None, "WARNING"),
         ([DOCKER_STOPPED, DATABASE_GONE], None, "BROKEN"),
     ],
@@ -251,11 +251,11 @@ def test_a_message_has_the_severity_of_the_check(findings: list[Finding], lost: 
 
 
 def test_a_merged_finding_is_a_fault_of_each_host() -> None:
-    assert {*subjects(survey(FULL_DISK, replace(FULL_DISK, host="office1")))} == {HOME2, Subject(Scope.HOST, P3)}
+    assert {*subjects(survey(FULL_DISK, replace(FULL_DISK, host=OFFICE)))} == {HOME2, Subject(Scope.HOST, P3)}
 
 
 def test_both_ends_report_the_same_link() -> None:
-    reverse = replace(LINK_DOWN, host="vps", other_host="home2")
+    reverse = replace(LINK_DOWN, host=VPS, other_host=HOME)
     assert subjects(survey(LINK_DOWN)) == subjects(survey(reverse)) == [LINK]
 
 
@@ -276,20 +276,20 @@ def test_a_container_outside_compose_recovers_by_its_dns_name() -> None:
     [
         (DATABASE, survey(Endpoints=RUNNING), Outcome.RECOVERED),
         (DATABASE, survey(), Outcome.REMOVED),
-        (DATABASE, survey(crash("home2"), Endpoints=RUNNING), None),
+        (DATABASE, survey(crash(HOME), Endpoints=RUNNING), None),
         (DATABASE, survey(START_FAILED), None),
         (DATABASE, survey(START_FAILED.qualified(Qualifier.STOPPED)), None),
-        (DATABASE, survey(codes.RUNTIME_UNRESPONSIVE.finding("home2"), Endpoints=RUNNING), None),
-        (DATABASE, survey(codes.ADDRESS_NOT_TESTED.finding("home2", target="a container", error="timeout")), None),
-        (DATABASE, survey(codes.ROUTER_UNRESPONSIVE.finding("home2", host="home2"), Endpoints=RUNNING), None),
+        (DATABASE, survey(codes.RUNTIME_UNRESPONSIVE.finding(HOME), Endpoints=RUNNING), None),
+        (DATABASE, survey(codes.ADDRESS_NOT_TESTED.finding(HOME, target="a container", error="timeout")), None),
+        (DATABASE, survey(codes.ROUTER_UNRESPONSIVE.finding(HOME, host="home2"), Endpoints=RUNNING), None),
         (DATABASE, survey(lost=P2, Endpoints=RUNNING), None),
         (DATABASE, survey(lost=P2, absences={P2: Absence(is_removed=False)}), None),
         (DATABASE, survey(lost=P2, absences={P2: Absence(is_removed=True)}), Outcome.REMOVED),
         (DATABASE, survey(lost=P2, Revoked=[P2]), Outcome.REMOVED),
         (HOME2, survey(), Outcome.RECOVERED),
         (HOME2, survey(FULL_DISK.qualified(Qualifier.DEGRADED)), None),
-        (HOME2, survey(codes.RECONCILE_FAILED.finding("home2", message="another error")), Outcome.RECOVERED),
-        (HOME2, survey(codes.HOST_NOT_CHECKED.finding("home2", what="the firewall", error="timeout")), None),
+        (HOME2, survey(codes.RECONCILE_FAILED.finding(HOME, message="another error")), Outcome.RECOVERED),
+        (HOME2, survey(codes.HOST_NOT_CHECKED.finding(HOME, what="the firewall", error="timeout")), None),
         (SHOP, survey(ingress=[SERVED], Sites=SITES), Outcome.RECOVERED),
         (SHOP, survey(ingress=[SERVED, EXPIRED], Sites=SITES), None),
         (SHOP, survey(ingress=[replace(SERVED, untested_reason="no time")], Sites=SITES), None),

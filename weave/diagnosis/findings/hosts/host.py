@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.api.report import MODE_SLEEVE, PLAIN, LinkCondition
 from weave.diagnosis.facts import (
     ICMP_RATE_MASK,
@@ -61,7 +61,7 @@ def host_findings(status: RouterStatus, facts: HostFacts, *, vxlan_port: int, is
 
     `is_gateway` is true if the host is the default gateway of its containers.
     """
-    host = status.nickname
+    host = status.host
     flows = [
         *_required_underlay_flows(status, facts, vxlan_port),
         *_required_container_flows(status, facts, is_gateway),
@@ -132,7 +132,7 @@ def _required_underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port:
             f"mesh connections from {link.nickname} (TCP {port})",
             is_needed_for_connectivity=not is_connected,
             is_observed_to_pass=status.is_reachable(link.peer),
-            other_host=link.nickname,
+            other_host=link.host,
         )
 
 
@@ -198,7 +198,7 @@ def _is_subnet_in_use(status: RouterStatus, subnet: IPNetwork) -> bool:
 def _route_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Finding]:
     """Yield a finding for each missing or conflicting route to another host or a container."""
     bridge = status.bridge.name
-    for remote, name in peer_nicknames_by_underlay_ip(status).items():
+    for remote, name in peer_hosts_by_underlay_ip(status).items():
         if remote in facts.routes_by_destination:
             yield from peer_route_findings(status, remote, facts.routes_by_destination[remote], name)
     yield from _vxlan_source_findings(status, facts)
@@ -235,9 +235,7 @@ def _vxlan_source_findings(status: RouterStatus, facts: HostFacts) -> Iterator[F
         if (
             source not in (None, own) and facts.routes_by_destination.get(own, RouteLookup()).device == "lo"
         ):  # otherwise it is NAT
-            yield codes.VXLAN_SOURCE_MISMATCH.finding(
-                other_host=link.nickname, peer=link.nickname, source=source, own=own
-            )
+            yield codes.VXLAN_SOURCE_MISMATCH.finding(other_host=link.host, peer=link.nickname, source=source, own=own)
 
 
 def local_underlay_ips(status: RouterStatus) -> dict[str, IPAddress]:
@@ -266,31 +264,31 @@ def _underlay_mtu_findings(status: RouterStatus, facts: HostFacts) -> Iterator[F
         yield codes.UNDERLAY_MTU_TOO_SMALL.finding(device=device, mtu=facts.mtu_by_device[device], needed=needed)
 
 
-def peer_nicknames_by_underlay_ip(status: RouterStatus) -> dict[IPAddress, str]:
-    """Return the underlay IP and the nickname of each peer that this host has a link or a mesh connection to.
+def peer_hosts_by_underlay_ip(status: RouterStatus) -> dict[IPAddress, Host]:
+    """Return the hosts that this host has a link or a mesh connection to, by underlay IP.
 
     Failing outbound connections count, because a relayed link does not show the peer's underlay IP. Rejected inbound
     connections are skipped, because any client, including a container, can cause them.
     """
-    candidates = [(link.remote_ip, link.nickname) for link in status.links]
+    candidates = [(link.remote_ip, link.host) for link in status.links]
     candidates += [
-        (connection.remote_ip, connection.nickname)
+        (connection.remote_ip, status.find_host(connection.nickname))
         for connection in status.connections
         if connection.is_outbound or connection.state != "failed"
     ]
-    nicknames: dict[IPAddress, str] = {}
-    for remote_ip, nickname in candidates:
-        if remote_ip is not None and len(nicknames) < MAX_PEERS:
-            nicknames[remote_ip] = nicknames.get(remote_ip) or nickname
-    return nicknames
+    hosts: dict[IPAddress, Host] = {}
+    for remote_ip, host in candidates:
+        if remote_ip is not None and len(hosts) < MAX_PEERS:
+            hosts[remote_ip] = hosts.get(remote_ip) or host
+    return hosts
 
 
-def hosts_by_underlay_ip(status: RouterStatus) -> dict[IPAddress, str]:
-    """Return the nickname of each host, including this host, by underlay IP."""
-    return peer_nicknames_by_underlay_ip(status) | dict.fromkeys(local_underlay_ips(status).values(), status.nickname)
+def hosts_by_underlay_ip(status: RouterStatus) -> dict[IPAddress, Host]:
+    """Return each host, including this host, by underlay IP."""
+    return peer_hosts_by_underlay_ip(status) | dict.fromkeys(local_underlay_ips(status).values(), status.host)
 
 
-def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLookup, name: str) -> Iterator[Finding]:
+def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLookup, name: Host) -> Iterator[Finding]:
     """Yield a finding if the route to another host is missing, or uses the weave bridge or an unexpected interface.
 
     Neither is an error while traffic flows: a peer may have unroutable addresses, and a VPN may carry a link.

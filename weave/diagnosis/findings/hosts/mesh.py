@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, FindingType, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, FindingType, Host, Qualifier
 from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
 from weave.api.text.formatting import abbreviate_list
@@ -40,7 +40,7 @@ FINDING_TYPE_BY_STATE = {
 """What presence adds to the finding that a peer's router cannot be reached."""
 
 
-def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -> Iterator[Finding]:
+def mesh_findings(status: RouterStatus, answering_hosts: Collection[Host] = ()) -> Iterator[Finding]:
     """Yield all findings that follow from a router's status.
 
     `answering_hosts` have just answered probes. Earlier packet loss to these hosts is ignored.
@@ -57,7 +57,9 @@ def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -
             findings += ipam_findings(ipam)
     if status.dns is not None and status.dns.is_upstream_in_use and not status.dns.upstream_servers:
         findings.append(codes.DNS_NO_UPSTREAM.finding())
-    return (replace(finding, host="" if finding.has_code(*NETWORK_FAULTS) else status.nickname) for finding in findings)
+    return (
+        replace(finding, host=NO_HOST if finding.has_code(*NETWORK_FAULTS) else status.host) for finding in findings
+    )
 
 
 def _router_status_findings(status: RouterStatus) -> Iterator[Finding]:
@@ -102,30 +104,24 @@ def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:
     return [owners[name] for name in sorted(owners)]
 
 
-def unreachable_hosts(status: RouterStatus) -> list[str]:
+def unreachable_hosts(status: RouterStatus) -> list[Host]:
     """Return the unreachable hosts that were not removed."""
     return [
-        *(peer.nickname for peer in peers_excluding_removed(status) if not peer.is_reachable),
-        *(
-            owner.display_name
-            for owner in _range_owners_not_in_topology(status)
-            if owner.peer not in status.revoked_peers
-        ),
+        *(peer.host for peer in peers_excluding_removed(status) if not peer.is_reachable),
+        *(owner.host for owner in _range_owners_not_in_topology(status) if owner.peer not in status.revoked_peers),
     ]
 
 
-def hosts_possibly_off_on_purpose(status: RouterStatus) -> set[str]:
+def hosts_possibly_off_on_purpose(status: RouterStatus) -> set[Host]:
     """Return the unreachable hosts that are drained, or that have no known container.
 
     A router that has reached no peer since its start does not know the containers of the hosts in its IPAM ring.
     """
     in_use = {endpoint.peer for endpoint in status.endpoints if not endpoint.is_host}
-    needed = {peer.nickname for peer in status.peers if peer.name in in_use and not peer.is_reachable}
+    needed = {peer.host for peer in status.peers if peer.name in in_use and not peer.is_reachable}
     reaches_no_peer = not any(peer.is_reachable and peer.name != status.peer_name for peer in status.peers)
-    needed |= {
-        owner.display_name for owner in _range_owners_not_in_topology(status) if reaches_no_peer or owner.peer in in_use
-    }
-    return set(unreachable_hosts(status)) - needed.difference(status.drained_hosts)
+    needed |= {owner.host for owner in _range_owners_not_in_topology(status) if reaches_no_peer or owner.peer in in_use}
+    return set(unreachable_hosts(status)) - {host for host in needed if host.nickname not in status.drained_hosts}
 
 
 def _is_alone_by_design(status: RouterStatus) -> bool:
@@ -141,9 +137,9 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
     if are_all_peers_unreachable(status):
         hosts = unreachable_hosts(status)
         is_harmless = unused.issuperset(hosts) if hosts else _is_alone_by_design(status)
-        isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(hosts), ""), port=status.control_port)
+        isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(hosts), NO_HOST), port=status.control_port)
         if hosts:
-            isolated = replace(isolated, cause=f"{isolated.cause} ({abbreviate_list(hosts, MAX_LISTED)})")
+            isolated = replace(isolated, cause=f"{isolated.cause} ({abbreviate_list([*map(str, hosts)], MAX_LISTED)})")
         isolated = isolated.qualified_if(is_harmless, Qualifier.UNUSED)
         causes = [(connection, failure) for connection, failure in failing if failure.code != FailureCode.REVOKED]
         yield isolated.with_root_cause(_connection_finding(status, *causes[0])) if causes else isolated
@@ -156,21 +152,21 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
         ]
         failing = [pair for pair in failing if pair not in causes]
         if _is_replaced(status, peer):
-            yield _replaced_peer_finding(status, peer.name, peer.nickname, unused)
+            yield _replaced_peer_finding(status, peer.host, unused)
             continue
-        unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.nickname, peer=peer.nickname).qualified_if(
-            peer.nickname in unused, Qualifier.UNUSED
+        unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.host, peer=peer.nickname).qualified_if(
+            peer.host in unused, Qualifier.UNUSED
         )
         yield unreachable.with_root_cause(_connection_finding(status, *causes[0])) if causes else unreachable
     for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
         elif _is_nickname_taken(status, owner.peer):
-            yield _replaced_peer_finding(status, owner.peer, owner.display_name, unused)
+            yield _replaced_peer_finding(status, owner.host, unused)
         else:
             yield codes.RANGE_OWNER_UNREACHABLE.finding(
-                other_host=owner.display_name, peer=owner.display_name, ips=owner.ip_count
-            ).qualified_if(owner.display_name in unused, Qualifier.UNUSED)
+                other_host=owner.host, peer=owner.display_name, ips=owner.ip_count
+            ).qualified_if(owner.host in unused, Qualifier.UNUSED)
     for connection, failure in failing:
         yield _connection_finding(status, connection, failure)
 
@@ -189,9 +185,9 @@ def _list_reachable_nicknames(status: RouterStatus) -> list[str]:
     return [*filter(None, (status.configured_nicknames[peer.name] for peer in status.peers if peer.is_reachable))]
 
 
-def _replaced_peer_finding(status: RouterStatus, peer: str, nickname: str, unused_hosts: Collection[str]) -> Finding:
-    finding = codes.PEER_REPLACED.finding(other_host=nickname, peer=status.configured_nicknames[peer], name=peer)
-    return finding.qualified_if(nickname in unused_hosts, Qualifier.UNUSED)
+def _replaced_peer_finding(status: RouterStatus, host: Host, unused_hosts: Collection[Host]) -> Finding:
+    finding = codes.PEER_REPLACED.finding(other_host=host, peer=status.configured_nicknames[host.peer], name=host.peer)
+    return finding.qualified_if(host in unused_hosts, Qualifier.UNUSED)
 
 
 def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
@@ -202,7 +198,7 @@ def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
         if peer.is_reachable or peer.state not in FINDING_TYPE_BY_STATE:
             continue
         if not (_is_replaced(status, peer) or _is_presence_refuted(status, peer)):
-            yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.nickname, peer=peer.nickname)
+            yield FINDING_TYPE_BY_STATE[peer.state].finding(other_host=peer.host, peer=peer.nickname)
 
 
 def _is_presence_refuted(status: RouterStatus, peer: Peer) -> bool:
@@ -262,9 +258,9 @@ def _connection_finding(status: RouterStatus, connection: MeshConnection, failur
     return finding
 
 
-def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collection[str]) -> Iterator[Finding]:
+def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collection[Host]) -> Iterator[Finding]:
     """Yield the finding about a degraded link to a reachable peer."""
-    name, is_sleeve = link.nickname, link.mode == MODE_SLEEVE
+    name, is_sleeve = link.host, link.mode == MODE_SLEEVE
     if not status.is_reachable(link.peer) or (is_sleeve and LinkCondition.SLEEVE_STARTING in link.condition_codes):
         return
     is_fallback = is_sleeve and LinkCondition.VXLAN_FAILED in link.condition_codes
@@ -296,7 +292,7 @@ def link_loss_remedy(link: PeerLink, port: int) -> str:
 
 def sleeve_no_reply_finding(link: PeerLink, port: int) -> Finding:
     """Return the finding for a sleeve link that receives no replies."""
-    name = link.nickname
+    name = link.host
     if LinkCondition.LARGE_PROBES_LOST in link.condition_codes:
         return codes.LINK_PATH_MTU.finding(other_host=name, peer=name)
     return codes.LINK_NO_REPLY.finding(other_host=name, peer=name, port=port)

@@ -40,10 +40,10 @@ def policy_denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:
 
 def observe_usage(status: RouterStatus, servers: Sequence[VirtualServer]) -> NetworkUsage:
     """Return which hosts and addresses the traffic of the network depends on."""
-    hosts = {status.nickname, *(peer.nickname for peer in status.peers)} - {""}
+    hosts = {status.host, *(peer.host for peer in status.peers)}
     in_use = {
-        *(endpoint.nickname for endpoint in status.endpoints if not endpoint.is_host),
-        *status.vip_owners.values(),
+        *(endpoint.host for endpoint in status.endpoints if not endpoint.is_host),
+        *map(status.find_host, status.vip_owners.values()),
     }
     external_ips = [server.address for server in servers if server.is_external_ip and server.backends]
     is_ownerless_vip_in_use = not all(map(status.vip_owners.get, external_ips)) or any(

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from weave.api import codes
 from weave.api.diagnosis.check import pluralise
-from weave.api.diagnosis.findings import Finding
+from weave.api.diagnosis.findings import Finding, Host
 from weave.api.report import MODE_VXLAN
 from weave.diagnosis.facts import HostFacts, ProcessFacts
 from weave.diagnosis.findings.hosts.host import process_and_disk_findings
@@ -35,7 +35,7 @@ class CpuUsage:
 
 
 def unresponsive_router_finding(
-    host: str,
+    host: Host,
     process: ProcessFacts | None,
     socket: str,
     use: CpuUsage = CpuUsage(),
@@ -65,7 +65,7 @@ def unresponsive_router_finding(
     return codes.ROUTER_HUNG.finding(host, pid=process.pid, process_state=process.state, start=start, evidence=seen)
 
 
-def router_down_finding(host: str, facts: HostFacts) -> Finding:
+def router_down_finding(host: Host, facts: HostFacts) -> Finding:
     """Return a warning that the router is down, with the number of containers whose traffic is still forwarded."""
     containers = sum(name.startswith("vethwe") for name in facts.host_netns.bridge_ports)
     if not facts.host_netns.bridge_ports:
@@ -73,7 +73,7 @@ def router_down_finding(host: str, facts: HostFacts) -> Finding:
     return codes.FORWARDING_WITHOUT_ROUTER.finding(host, containers=pluralise(containers, "container"))
 
 
-def status_without_router(host: str, bridge: Bridge, vteps: Sequence[IPAddress]) -> RouterStatus:
+def status_without_router(host: Host, bridge: Bridge, vteps: Sequence[IPAddress]) -> RouterStatus:
     """Build a status from the state of the kernel, so that the host checks also work without a router."""
     links = [PeerLink(str(vtep), str(vtep), MODE_VXLAN, vtep) for vtep in vteps]
-    return RouterStatus(host, host, bridge, CONTROL_PORT, links=links)
+    return RouterStatus(host.peer, host.nickname, bridge, CONTROL_PORT, links=links)

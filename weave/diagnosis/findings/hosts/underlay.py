@@ -5,12 +5,12 @@ from dataclasses import replace
 from itertools import combinations
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import NO_HOST, Finding, Host, Qualifier
 from weave.diagnosis.facts import ArpReplies, ComparedHostSettings, GatewayArpReplies, TcAndXfrmState
 from weave.model.addresses import IPAddress
 
 
-def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]:
+def tc_and_xfrm_findings(host: Host, causes: TcAndXfrmState) -> Iterator[Finding]:
     """Yield findings for the tc filters, qdiscs and IPsec policies that may drop or delay packets."""
     for device, direction in causes.tc_filters:
         yield codes.TC_FILTER.finding(host, device=device, direction=direction)
@@ -24,10 +24,10 @@ def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]
 
 
 def duplicate_address_findings(
-    host: str,
-    arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, ComparedHostSettings],
-    failing: Collection[str],
+    host: Host,
+    arp_replies: Mapping[Host, ArpReplies],
+    settings: Mapping[Host, ComparedHostSettings],
+    failing: Collection[Host],
     reported: Sequence[Finding] = (),
 ) -> Iterator[Finding]:
     """Yield a finding for each host with a duplicate MAC or IP address.
@@ -49,7 +49,7 @@ def duplicate_address_findings(
         if len(replies.macs) > 1 and unknown:
             conflict = codes.UNDERLAY_ADDRESS_CONFLICT.finding(
                 host,
-                other_host="" if name == host else name,
+                other_host=NO_HOST if name == host else name,
                 count=len(replies.macs),
                 address=replies.address,
                 owner="this host" if name == host else name,
@@ -63,7 +63,7 @@ def duplicate_address_findings(
             )
 
 
-def _find_measured_loss(host: str, findings: Sequence[Finding]) -> Finding | None:
+def _find_measured_loss(host: Host, findings: Sequence[Finding]) -> Finding | None:
     """Return the packet loss on a link of a host; None if there is none, or if a limit on pings may explain it."""
     limited = {finding.host for finding in findings if finding.has_code(codes.PING_LIMITED)}
     for loss in findings:
@@ -74,10 +74,10 @@ def _find_measured_loss(host: str, findings: Sequence[Finding]) -> Finding | Non
 
 
 def proxy_arp_findings(
-    host: str,
-    arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, ComparedHostSettings],
-    failing: Collection[str],
+    host: Host,
+    arp_replies: Mapping[Host, ArpReplies],
+    settings: Mapping[Host, ComparedHostSettings],
+    failing: Collection[Host],
 ) -> Iterator[Finding]:
     """Yield a warning for each `failing` host for which only a proxy answers ARP. In a cloud, a proxy is normal."""
     for peer, replies in arp_replies.items():
@@ -103,12 +103,14 @@ def add_gateway_fault(failure: Finding, gateway: GatewayArpReplies | None) -> Fi
 
 
 def default_route_findings(
-    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, ComparedHostSettings]
+    vip_owners: Mapping[IPAddress, str], settings: Mapping[Host, ComparedHostSettings]
 ) -> Iterator[Finding]:
     """Yield a warning for each VIP whose owner has no default route, although another host has one."""
-    for vip, owner in vip_owners.items():
+    hosts = {host.nickname: host for host in settings}
+    for vip, nickname in vip_owners.items():
+        owner = hosts.get(nickname)
         routed = sorted(name for name, host in settings.items() if vip.version in host.default_route_ip_versions)
-        if routed and owner in settings and owner not in routed:
+        if routed and owner is not None and owner not in routed:
             peer = routed[0]
             yield codes.VIP_OWNER_NO_DEFAULT_ROUTE.finding(owner, owner=owner, address=vip, peer=peer)
 
@@ -117,12 +119,12 @@ def _all_macs(settings: ComparedHostSettings | None) -> set[str]:
     return set() if settings is None else {*settings.underlay_macs, *settings.nic_macs}
 
 
-def _duplicate_mac_finding(one: str, other: str, mac: str) -> Finding:
+def _duplicate_mac_finding(one: Host, other: Host, mac: str) -> Finding:
     return codes.UNDERLAY_MAC_DUPLICATE.finding(other, other_host=one, first_host=one, second_host=other, mac=mac)
 
 
 def setting_mismatch_findings(
-    host: str, local: ComparedHostSettings, others: Mapping[str, ComparedHostSettings]
+    host: Host, local: ComparedHostSettings, others: Mapping[Host, ComparedHostSettings]
 ) -> Iterator[Finding]:
     """Yield a finding for each setting that differs between this host and `others`."""
     for name, remote in others.items():

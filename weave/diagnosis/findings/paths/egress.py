@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from weave.api import codes
 from weave.api.diagnosis.findings import Finding
 from weave.diagnosis.results import HopPacketCounts
-from weave.diagnosis.status import EgressIp
+from weave.diagnosis.status import EgressIp, RouterStatus
 from weave.diagnosis.trace.endpoints import TraceEndpoint
 from weave.model.addresses import IPAddress
 
@@ -43,14 +43,17 @@ def describe_rule(rule: EgressIp) -> str:
     return f"the egress rule via {rule.via_host}" if rule.via_host else f"the egress IP {rule.address}"
 
 
-def locate_egress_fault(rule: EgressIp, client: TraceEndpoint, probes: EgressProbes, flow: str) -> Finding:
+def locate_egress_fault(
+    status: RouterStatus, rule: EgressIp, client: TraceEndpoint, probes: EgressProbes, flow: str
+) -> Finding:
     """Return the hop at which failed probes were lost, or got the wrong source."""
     target, source = describe_rule(rule), client.display_name
-    for host, actual in ((rule.owner, probes.source_at_gateway), (client.host, probes.source_at_client_host)):
+    owner = status.find_host(rule.owner)
+    for host, actual in ((owner, probes.source_at_gateway), (client.host, probes.source_at_client_host)):
         if actual is not None:
             return codes.EGRESS_WRONG_SOURCE.finding(host, target=target, source=source, host=host, actual=actual)
-    hops = [(client.host, source), *((hop.host, str(hop)) for hop in probes.hops)]
-    hops.append((rule.owner, f"the SNAT on {rule.owner}"))
+    hops = [(client.host, source), *((status.find_host(hop.host), str(hop)) for hop in probes.hops)]
+    hops.append((owner, f"the SNAT on {owner}"))
     last = max((index for index, hop in enumerate(probes.hops, 1) if hop.probe_count), default=0)
     (host, before), (next_host, after) = hops[last : last + 2]
     place = f"on {host}" if host == next_host else f"on and between {host} and {next_host}"

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.diagnosis.check import HopKind
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.diagnosis.findings.hosts.host import hosts_by_underlay_ip
 from weave.diagnosis.findings.paths.quality import format_milliseconds
 from weave.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
@@ -122,7 +122,7 @@ def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str,
 
 
 def third_party_dnat_finding(
-    status: RouterStatus, flow: str, destination: TraceEndpoint, host: str, target: IPAddress, port: int
+    status: RouterStatus, flow: str, destination: TraceEndpoint, host: Host, target: IPAddress, port: int
 ) -> Finding | None:
     """Return the verdict on probes that another program's NAT rule on `host` sent to `target`; None if harmless.
 

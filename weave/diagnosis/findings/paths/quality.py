@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.diagnosis.findings import Finding, Qualifier
+from weave.api.diagnosis.findings import Finding, Host, Qualifier
 from weave.diagnosis.facts import ProbeBurstResult
 
 MIN_LOST = 2
@@ -69,7 +69,7 @@ def dead_flow_findings(replies_per_flow: Sequence[int], sent_per_flow: int, pair
     return [codes.SOME_FLOWS_LOST.finding(dead=replies_per_flow.count(0), count=len(replies_per_flow), pair=pair)]
 
 
-def link_quality_findings(host: str, measured: Mapping[str, ProbeBurstResult]) -> Iterator[Finding]:
+def link_quality_findings(host: Host, measured: Mapping[Host, ProbeBurstResult]) -> Iterator[Finding]:
     """Yield the problems of a host's links."""
     limited_count = sum(
         burst.back_to_back_reply_count < burst.back_to_back_probe_count or 0 < burst.reply_bits_per_s < SLOW_BITS_PER_S

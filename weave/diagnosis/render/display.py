@@ -1,21 +1,20 @@
-"""Word the judged findings for the reader of a check. No I/O.
+"""Name the hosts in the judged findings, and fold and sort the findings for the reader of a check. No I/O.
 
 This comes last, and decides nothing about any finding. A router calls its own host "this host", because `weave status`
 shows the same messages there.
 """
 
 import re
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from weave.api import codes
+from weave.api.diagnosis.absence import defer_fix
 from weave.api.diagnosis.check import LABELS, PACKETS, pluralise
-from weave.api.diagnosis.findings import THIS_HOST, Finding
+from weave.api.diagnosis.findings import NO_HOST, THIS_HOST, Finding, Host
 from weave.api.diagnosis.severity import severity_of
 from weave.api.diagnosis.subjects import UNREACHABLE_HOSTS
 from weave.api.text.formatting import abbreviate_list
-from weave.diagnosis.judge.path_verdict import QUALITY
 
 MAX_HOSTS = 3
 """The maximum number of hosts that one finding lists."""
@@ -26,14 +25,14 @@ TIMEOUTS = (codes.ADDRESS_TIMED_OUT, codes.HOST_CHECK_TIMED_OUT, codes.NPC_TIMED
 _THIS_HOST = re.compile(rf"\b{THIS_HOST}\b(?! name)('s)?", re.IGNORECASE)
 
 
-def name_remote_hosts(findings: Iterable[Finding], local_host: str) -> list[Finding]:
+def name_remote_hosts(findings: Iterable[Finding], local_host: Host) -> list[Finding]:
     """Replace "this host" with the host's name, in each finding that is not only about the host that ran the check."""
-    return [finding if finding.host in ("", local_host) else _name_host(finding) for finding in findings]
+    return [finding if finding.host in (NO_HOST, local_host) else _name_host(finding) for finding in findings]
 
 
 def _name_host(finding: Finding) -> Finding:
-    name, possessive = finding.host, f"{finding.host}'s"
-    if HOST_SEPARATOR in finding.host:
+    name, possessive = finding.host.nickname, f"{finding.host}'s"
+    if HOST_SEPARATOR in name:
         name, possessive = f"each of {finding.host}", "each host's"
 
     def reword(text: str) -> str:
@@ -44,34 +43,16 @@ def _name_host(finding: Finding) -> Finding:
     )
 
 
-def support_with(cause: Finding, symptom: Finding) -> Finding:
-    """Give a cause without evidence the measurement of a probe burst, or else the message of its symptom."""
-    measurement = symptom.evidence if symptom.category == QUALITY else ""
-    return replace(cause, evidence=cause.evidence or measurement or symptom.cause)
+def defer_fixes(findings: Sequence[Finding]) -> list[Finding]:
+    """Name the hosts whose containers are unknown in each fix that assumes that a container is absent."""
+    unknown = {_find_hidden_host(finding) for finding in findings} - {NO_HOST}
+    return [defer_fix(finding, {host.nickname for host in unknown}) for finding in findings]
 
 
-def describe_failed_connection(summary: str, error: Finding, failures: Sequence[Finding]) -> Finding:
-    """Put the client and the server before the error of a connection, and quote the first failure of a client."""
-    described = replace(error, cause=f"{summary}: {error.cause}" if summary else error.cause)
-    return described.with_evidence(failures[0]) if failures else described
-
-
-def describe_untested_clients(servers: Sequence[str]) -> list[Finding]:
-    """Return a warning for each server. `servers` names it once for each client whose connection was not probed."""
-    return [
-        codes.ADDRESS_NOT_TESTED.finding(
-            target=f"the connection from {pluralise(count, 'more client')} to {server}",
-            error="the check has reached its limit",
-        )
-        for server, count in Counter(servers).items()
-    ]
-
-
-def name_hidden_host(finding: Finding) -> str:
-    """Return the host whose containers are unknown because of a finding; empty if there is none."""
+def _find_hidden_host(finding: Finding) -> Host:
     if finding.has_code(*UNREACHABLE_HOSTS):
         return finding.other_host
-    return finding.host if finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.RUNTIME_UNRESPONSIVE) else ""
+    return finding.host if finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.RUNTIME_UNRESPONSIVE) else NO_HOST
 
 
 def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
@@ -87,7 +68,7 @@ def fold_timeouts(findings: Sequence[Finding]) -> list[Finding]:
     if len(timeouts) < 2:
         return [*findings]
     first, *others = timeouts
-    hosts = abbreviate_list(sorted({finding.host for finding in others} - {""}), MAX_HOSTS)
+    hosts = abbreviate_list(sorted({finding.host.nickname for finding in others} - {""}), MAX_HOSTS)
     more = f"{pluralise(len(others), 'more test')} timed out" + (f" on {hosts}" if hosts else "")
     folded = replace(first, cause=f"{first.cause} ({more})")
     return [*(finding for finding in findings if not finding.has_code(*TIMEOUTS)), folded]
@@ -95,7 +76,7 @@ def fold_timeouts(findings: Sequence[Finding]) -> list[Finding]:
 
 def fold_identical_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Fold the findings that would print the same line. The symptoms of folded causes then belong to one fault."""
-    groups: dict[tuple[str, ...], list[Finding]] = {}
+    groups: dict[tuple[object, ...], list[Finding]] = {}
     for finding in findings:
         explained_by = "" if finding.explained_by == finding.code else finding.explained_by
         key = severity_of(finding), finding.category, finding.text, finding.other_host, explained_by
@@ -113,4 +94,5 @@ def _fold_across_hosts(identical: Sequence[Finding]) -> Finding:
     if len(hosts) == 1:
         return folded
     more = f" and {len(hosts) - MAX_HOSTS} others" if len(hosts) > MAX_HOSTS else ""
-    return replace(folded, host=HOST_SEPARATOR.join(hosts[:MAX_HOSTS]) + more, is_safe_to_fix=False)
+    listed = HOST_SEPARATOR.join(host.nickname for host in hosts[:MAX_HOSTS])
+    return replace(folded, host=Host.named(listed + more), is_safe_to_fix=False)
