@@ -33,6 +33,7 @@ def run_command(*command: str, timeout_s: float = COMMAND_TIMEOUT_S, must_finish
 def read_text(path: Path) -> str:
     """Return the text of a file without surrounding whitespace; empty if the file cannot be read."""
     try:
-        return path.read_text(errors="replace").strip()
+        content = path.read_bytes()  # text mode needs twice the system calls, and a check reads hundreds of files
     except OSError:
         return ""
+    return content.decode(errors="replace").replace("\r\n", "\n").strip()

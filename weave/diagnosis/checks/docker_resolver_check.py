@@ -7,6 +7,7 @@ its own servers are dead, so it gets a public name.
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import batched, compress
 from typing import NamedTuple
 
 import trio
@@ -32,6 +33,8 @@ from weave.system.concurrency import gather
 
 LOCAL_NAME = "localhost."
 MAX_LISTED = 3
+MAX_CONCURRENT_CLIENTS = 8
+"""Each needs a thread. One at a time, each client would wait for a turn of the busy event loop."""
 
 
 class Upstream(NamedTuple):
@@ -57,11 +60,12 @@ class DockerResolverChecker:
             return []
         denied_ips = names.read_dns_denied_ips()
         groups: dict[tuple[Upstream, ...], list[TraceEndpoint]] = {}
-        for client, conf in confs:
-            upstreams = tuple(
-                Upstream(server, server in conf.docker_container_upstream) for server in conf.docker_upstream
-            )
-            if client.address not in denied_ips and await self._may_query(client, conf):
+        allowed = [(client, conf) for client, conf in confs if client.address not in denied_ips]
+        for batch in batched(allowed, MAX_CONCURRENT_CLIENTS, strict=False):
+            for client, conf in compress(batch, await gather(lambda pair: self._may_query(*pair), batch)):
+                upstreams = tuple(
+                    Upstream(server, server in conf.docker_container_upstream) for server in conf.docker_upstream
+                )
                 groups.setdefault(upstreams, []).append(client)
         findings = await self._probe(status, groups)
         if denied := [client for client, _ in confs if client.address in denied_ips]:

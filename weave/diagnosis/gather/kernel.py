@@ -24,7 +24,7 @@ from weave.diagnosis.facts import (
 )
 from weave.diagnosis.findings.hosts.host import BRIDGE_NF_CALL, EXTERNAL
 from weave.errors import WeaveError
-from weave.model.addresses import IPAddress
+from weave.model.addresses import IPAddress, IPInterface
 from weave.net.host import inspection
 from weave.netlink import messages, policy_routing, sock_diag
 from weave.netlink.codec import Message
@@ -242,7 +242,7 @@ def read_host_netns_facts(
             egress,
             frozenset(link.name for link in links if not link.has_carrier or port_kinds.get(link.name) == set()),
             frozenset(name for name, kinds in port_kinds.items() if kinds == {"veth"}),
-            frozenset(() if vip is None else _connected_subnet_devices(netlink, vip, links)),
+            frozenset(() if vip is None else _connected_subnet_devices(vip, links)),
             parse_conntrack_drop_count(read_text(THREAD_NET / "stat/nf_conntrack")),
             _find_uplink_without_ipv6(netlink) if lacks_ipv6_route else "",
         )
@@ -269,25 +269,25 @@ def parse_conntrack_drop_count(statistics: str) -> int:
 def _query_route_to_host(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
     """Return the route to a host, with `connected_subnet_device`. Of several such devices, prefer the route's."""
     route = query_route(netlink, host)
-    names = _connected_subnet_devices(netlink, host, links)
+    names = _connected_subnet_devices(host, links)
     return replace(route, connected_subnet_device=min(names, key=route.device.__ne__, default=""))
 
 
 def is_on_lan(address: IPAddress) -> bool:
     """Return whether an address is in the subnet of an interface that resolves neighbours, unlike a VPN's tunnel."""
-    with Netlink() as netlink:
-        links = [link for link in read_links() if link.has_arp]
-        return bool(_connected_subnet_devices(netlink, address, links))
+    return bool(_connected_subnet_devices(address, [link for link in read_links() if link.has_arp]))
 
 
-def _connected_subnet_devices(netlink: Netlink, address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
+def _connected_subnet_devices(address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
     """Return the interfaces with a carrier that have another address in a subnet that contains `address`."""
-    on_link = {
-        local.ifindex
-        for local in inspection.list_addresses(netlink)
-        if address in local.cidr.network and address != local.cidr.ip
-    }
+    on_link = {index for index, local in _read_addresses() if address in local.network and address != local.ip}
     return [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
+
+
+@read_once
+def _read_addresses() -> Sequence[tuple[int, IPInterface]]:
+    with Netlink() as netlink:
+        return [(local.ifindex, local.cidr) for local in inspection.list_addresses(netlink)]
 
 
 @read_once

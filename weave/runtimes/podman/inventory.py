@@ -15,6 +15,7 @@ from weave.runtimes.podman.database import ContainerCreation, PodmanContainer, r
 from weave.runtimes.podman.identity import is_container_id
 from weave.runtimes.podman.processes import MAX_CONFIG_BYTES, find_databases, find_image_config, list_podman_processes
 from weave.system.linux.procfs import PROC
+from weave.system.shared_readings import read_once
 from weave.system.text_files import read_file
 
 
@@ -71,6 +72,7 @@ def _compare_with_image(
     return find_inherited_namespace_keys(labels, image_labels, is_from_compose=is_from_compose)
 
 
+@read_once
 def _list_running_ids(proc: Path) -> set[str]:
     """Return the containers of the Podman that runs in the router's network namespace."""
     running = set()

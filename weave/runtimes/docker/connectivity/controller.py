@@ -292,7 +292,7 @@ class ConnectivityController:
             hidden += findings.docker_proxy_findings(
                 container, record, self.ipv6.proxy_reasons, is_reverse_proxy=container.container_id in proxies
             )
-        if hidden and list_ipv6_interfaces() & list_uplinks(self._bridge):
+        if hidden and (with_ipv6 := list_ipv6_interfaces()) and with_ipv6 & list_uplinks(self._bridge):
             yield from hidden
 
     def _explain_unreachable(

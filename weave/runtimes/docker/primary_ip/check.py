@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 
 import trio
 
@@ -29,12 +29,15 @@ from weave.runtimes.docker.primary_ip import findings
 from weave.runtimes.docker.primary_ip.flow_findings import gateway_bridge_findings, two_identity_findings
 from weave.runtimes.docker.primary_ip.host_rules import host_rule_findings
 from weave.runtimes.docker.primary_ip.state import ContainerNat
+from weave.system.concurrency import gather
 from weave.system.linux.proc_net import parse_counters
 from weave.system.readings import THREAD_NET, CommandTimeout, read_text
 from weave.traffic.services.publish.listeners import read_listeners
 
 DEADLINE_S = 10.0
 """The time after which a check enters no further container. Only a container with a firewall is slow to read."""
+MAX_CONCURRENT_CONTAINERS = 8
+"""Each needs a thread, which waits for the kernel most of the time."""
 MAX_FLOWS = 4096
 """The number of conntrack entries that a check decodes in one container."""
 
@@ -64,11 +67,12 @@ class ContainerInspector:
         guarded_ips = self._list_guarded_ips()
         results = await self._inspect_host_rules()
         deadline = trio.current_time() + DEADLINE_S
-        for container in self._list_containers():
+        for batch in batched(self._list_containers(), MAX_CONCURRENT_CONTAINERS, strict=False):
             if trio.current_time() > deadline:
                 error = f"reading the containers took more than {DEADLINE_S:g} s"
                 return [*results, codes.HOST_CHECK_TIMED_OUT.finding(what="the containers' configuration", error=error)]
-            results += await self._inspect(container, guarded_ips)
+            for inspected in await gather(partial(self._inspect, guarded_ips=guarded_ips), batch):
+                results += inspected
         return results
 
     async def _inspect_host_rules(self) -> list[Finding]:
