@@ -17,7 +17,6 @@ from weave.diagnosis.status import parse_status
 from weave.diagnosis.trace.endpoints import endpoint_at
 from weave.errors import EnvironmentFailure
 from weave.model.addresses import IPAddress, ip_address
-from weave.model.names import PeerName
 
 NAME = "api.example.org"
 H1_STATUS = parse_status(report())
@@ -35,7 +34,7 @@ def current_router(lookup: AsyncMock) -> Handler:
 
 async def resolve(h2: Handler, name: str = NAME) -> tuple[list[str], list[IPAddress]]:
     """Return the codes of the findings, and the addresses, that h1 gets."""
-    wire, remote = Wire(), PeerName(C2.peer)
+    wire, remote = Wire(), C2.host.peer
     wire.ends = {peer: RpcChannel(wire.from_(peer), "test", h2) for peer in (H1, remote)}  # type: ignore[arg-type]
     names = NameChecker(Mock(), Mock(), wire.ends[H1])
     async with trio.open_nursery() as nursery:

@@ -145,7 +145,7 @@ async def _probe_paths(
 
 
 def _hosts_of(status: RouterStatus, path: SitePath) -> tuple[str, ...]:
-    return tuple(endpoint_at(status, ip_address(ip)).peer for ip in (path.proxy_ip, path.backend_ip))
+    return tuple(endpoint_at(status, ip_address(ip)).host.peer for ip in (path.proxy_ip, path.backend_ip))
 
 
 async def _probe_path(

@@ -54,7 +54,6 @@ from weave.diagnosis.trace.tracer import Tracer
 from weave.errors import EnvironmentFailure
 from weave.features.flows.probes import ProbeLog, any_destination_of
 from weave.model.addresses import IPAddress, join_host_port
-from weave.model.names import PeerName
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
 
@@ -286,7 +285,7 @@ class PortProber:
     def _choose_client(self, port: HostPort) -> PeerLink | None:
         """Choose a host that knows this host by the port's IP. A backend's host would receive its own packets."""
         own_ips = local_underlay_ips(self.status)
-        excluded = {endpoint_at(self.status, backend).peer for backend in port.backends}
+        excluded = {endpoint_at(self.status, backend).host.peer for backend in port.backends}
         links = (link for link in self.clients or () if link.remote_ip and link.peer not in excluded)
         return next((link for link in links if own_ips.get(link.peer) == port.address), None)
 
@@ -298,7 +297,7 @@ class PortProber:
             "m": [*source_ports],
         }
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):  # the port is reported as not tested
-            response = await self.calls.call(PeerName(link.peer), request)
+            response = await self.calls.call(link.host.peer, request)
             outcomes = expect_list(response.get("s"), "outcomes", size=len(source_ports))
             return [expect_str(outcome, "an outcome") for outcome in outcomes]
         return []

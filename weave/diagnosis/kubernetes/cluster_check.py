@@ -63,7 +63,7 @@ class ClusterChecker:
     async def check_pod_network(self, status: RouterStatus) -> list[Finding]:
         """Probe the pods of this node and of the next node, so that each node is tested as a sender and a receiver."""
         pods = _list_pods(status)
-        peers = sorted({pod.peer for pod in pods}, key=lambda peer: (peer < status.peer_name, peer))[:2]
+        peers = sorted({pod.host.peer for pod in pods}, key=lambda peer: (peer < status.peer_name, peer))[:2]
 
         async def check(pairs: EndpointPairs) -> list[Finding]:
             return await _run_probes("the pod network", *pairs[0], partial(self._probe_pod_pairs, status, pairs))
@@ -209,7 +209,7 @@ def _choose_pod_pairs(pods: Sequence[TraceEndpoint], peer: str) -> EndpointPairs
     """Pair some pods of a peer with different local pods of their subnet."""
     local = [pod for pod in pods if pod.is_local]
     pairs: EndpointPairs = []
-    for dst in (pod for pod in pods if pod.peer == peer):
+    for dst in (pod for pod in pods if pod.host.peer == peer):
         if len(pairs) < MAX_PODS and (senders := [pod for pod in local if pod is not dst and pod.subnet == dst.subnet]):
             pairs.append((senders[len(pairs) % len(senders)], dst))
     return pairs

@@ -187,7 +187,7 @@ class CaptureClient:
 
     async def _call_capture_server(self, dst: TraceEndpoint, request: Mapping[str, Plain]) -> Body:
         """Send a capture request to the router of the endpoint `dst`, which may be this router."""
-        peer = PeerName(dst.peer)
+        peer = dst.host.peer
         calls = self._local_server.rpc if peer in self._peers.joined_cluster_peers else self._rpc
         return await (self._local_server.handle_capture_request(request) if dst.is_local else calls.call(peer, request))
 

@@ -344,7 +344,9 @@ async def _read_servers(status: RouterStatus, flows: Flows, client: _Client) -> 
 def _find_reachable_endpoints(status: RouterStatus, server: UsedServer) -> list[TraceEndpoint]:
     with suppress(NotFound):
         return [
-            endpoint for endpoint in find_matching_endpoints(status, server.name) if status.is_reachable(endpoint.peer)
+            endpoint
+            for endpoint in find_matching_endpoints(status, server.name)
+            if status.is_reachable(endpoint.host.peer)
         ]
     return []
 

@@ -51,7 +51,6 @@ from weave.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.diagnosis.trace.policy import NpcClient
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress, ip_address, is_address
-from weave.model.names import PeerName
 from weave.model.protocols import DNS_PORT
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError
@@ -171,7 +170,7 @@ class NameChecker:
             return await self.resolve_name_as_container(status, src, name)
         request: Mapping[str, Plain] = {"o": "resolve", "t": src.address.packed, "n": name, "s": src.user_argument}
         with trio.move_on_after(TIMEOUT_S), suppress(WireError):
-            response = await self._rpc.call(PeerName(src.peer), request)
+            response = await self._rpc.call(src.host.peer, request)
             if isinstance(addresses := response.get("r"), list):
                 return messages.decode_steps(response), [*map(messages.decode_address, addresses)]
         error = f"the router of {src.host} did not resolve the name for {src.display_name}; specify the address as TO"

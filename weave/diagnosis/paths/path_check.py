@@ -128,9 +128,7 @@ class PathChecker:
         }
         with trio.move_on_after(PORTS_S), suppress(WeaveError):  # the probes report the same failure
             response = await (
-                self.handle_listening_ports_request(request)
-                if src.is_local
-                else self._rpc.call(PeerName(src.peer), request)
+                self.handle_listening_ports_request(request) if src.is_local else self._rpc.call(src.host.peer, request)
             )
             return others.get(str(response.get("i")), src)
         return src
@@ -147,10 +145,10 @@ class PathChecker:
         findings = []
         if dst.is_local:
             findings = await self.traffic_checker.check_drop_counters(dst)
-        elif self._get_status().is_reachable(dst.peer):
+        elif self._get_status().is_reachable(dst.host.peer):
             with trio.move_on_after(PORTS_S), suppress(WireError):
                 request: Mapping[str, Plain] = {"o": "ports", "t": dst.address.packed, "w": True}
-                findings = messages.decode_steps(await self._rpc.call(PeerName(dst.peer), request))
+                findings = messages.decode_steps(await self._rpc.call(dst.host.peer, request))
         return [replace(finding, host=dst.host) for finding in findings]
 
     async def probe_without_trace(
@@ -297,7 +295,7 @@ class PathChecker:
         assert src.overlay_endpoint is not None
         if src.is_local:
             return await self._probe_locally(status, src, dst, flow)
-        peer, display_name = PeerName(src.overlay_endpoint.peer), src.overlay_endpoint.nickname
+        peer, display_name = src.host.peer, src.host.nickname
         if not status.is_reachable(peer):
             return [], [codes.PROBE_ROUTER_UNRESPONSIVE.finding(host=display_name)]
         decoded = messages.TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))

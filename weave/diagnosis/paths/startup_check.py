@@ -19,7 +19,6 @@ from weave.diagnosis.trace.messages import decode_address
 from weave.errors import WeaveError
 from weave.model.addresses import IPAddress
 from weave.model.containers.runtime_containers import Health, Unready
-from weave.model.names import PeerName
 from weave.wire import Plain
 
 START_PERIOD_S = 30.0
@@ -64,7 +63,7 @@ class StartupChecker:
             if endpoint.is_local:
                 unready = self._inventory.unready_containers.get(endpoint.container_id)
                 return Readiness(await self._is_local_container_starting(endpoint), unready)
-            response = await self._rpc.call(PeerName(endpoint.peer), {"o": "starting", "t": address.packed})
+            response = await self._rpc.call(endpoint.host.peer, {"o": "starting", "t": address.packed})
             unready = next((reason for reason in Unready if reason == response.get("u")), None)
             return Readiness(response.get("b") is True, unready)
         return Readiness()

@@ -131,11 +131,6 @@ class TraceEndpoint:
         return ContainerRef(self.overlay_endpoint.container_id, self.display_name, self.overlay_endpoint.workload)
 
     @property
-    def peer(self) -> str:
-        """Return the peer name of the endpoint's host; empty if there is no endpoint."""
-        return "" if self.overlay_endpoint is None else self.overlay_endpoint.peer
-
-    @property
     def pod_key(self) -> tuple[str, str] | None:
         """Return the namespace and the name of the endpoint's pod; None if the endpoint is no pod."""
         return None if self.overlay_endpoint is None else pod_key_of(self.overlay_endpoint.labels)
@@ -237,7 +232,7 @@ def find_pairs_for_addresses(
 
 def list_container_addresses(status: RouterStatus, client: TraceEndpoint) -> list[TraceEndpoint]:
     """Return an endpoint for each address of a client's container, on all its interfaces."""
-    key = client.overlay_endpoint and (client.peer, client.overlay_endpoint.container_id)
+    key = client.overlay_endpoint and (client.host.peer, client.overlay_endpoint.container_id)
     interfaces = (other for other in status.endpoints if (other.peer, other.container_id) == key)
     return [src for other in interfaces for src in _endpoint_per_address(client.user_argument, other)]
 
@@ -276,7 +271,9 @@ def untested_source_notes(status: RouterStatus, source: str, senders: Sequence[T
     """Return a note if the argument `source` matches more containers than those that send the probes."""
 
     def by_container(endpoints: Sequence[TraceEndpoint]) -> dict[tuple[str, str], TraceEndpoint]:
-        return {(src.peer, src.overlay_endpoint.container_id): src for src in endpoints[::-1] if src.overlay_endpoint}
+        return {
+            (src.host.peer, src.overlay_endpoint.container_id): src for src in endpoints[::-1] if src.overlay_endpoint
+        }
 
     tested = by_container(senders)
     count = len(by_container(_find_source_endpoints(status, source))) if tested else 0
@@ -569,7 +566,7 @@ def _endpoints_by_dns_name(status: RouterStatus, arg: str) -> Iterator[TraceEndp
             continue
         for other in status.endpoints:  # the container's interfaces in other networks
             if other is not named.overlay_endpoint and (other.peer, other.container_id) == (
-                named.peer,
+                named.host.peer,
                 named.overlay_endpoint.container_id,
             ):
                 yield from _endpoint_per_address(arg, other)
