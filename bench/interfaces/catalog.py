@@ -149,6 +149,7 @@ INTERFACES = (
         in_minimal_network=True,
         in_larger_networks=False,
         max_baseline_size=0,
+        is_published=True,
         fixture=serve_sites,
     ),
     _command("check web-1 db-2 tcp/80", share=1 / 3, reads_health=True, is_published=True),

@@ -116,7 +116,7 @@ def summarize(name: str, current: Samples, baseline: Samples, baseline_name: str
     rows = [
         Row.of(case.interface.name, [sample.value for sample in samples], case.interface.unit, side=case.network)
         for case, samples in current.items()
-        if case.interface.is_published and case.size > MINIMAL_SIZE and (case.size == largest or not case.is_broken)
+        if _is_published(case, largest)
     ]
     worst_gap = max(comparison.gap for comparison in comparisons)
     worst_growth = max(comparison.growth or 0 for comparison in comparisons)
@@ -125,6 +125,11 @@ def summarize(name: str, current: Samples, baseline: Samples, baseline_name: str
         Verdict("growth", worst_growth, FACTOR, AT_MOST, what="largest growth of a result at ten times the size"),
     ]
     return GapResult(name, rows, verdicts, notes, [heading, *map(_format_cells, comparisons)])
+
+
+def _is_published(case: Case, largest_size: int) -> bool:
+    is_in_table = case.size > MINIMAL_SIZE or not case.interface.in_larger_networks
+    return case.interface.is_published and is_in_table and (case.size == largest_size or not case.is_broken)
 
 
 def _format_cells(comparison: Comparison) -> tuple[str, ...]:
