@@ -45,7 +45,10 @@ install_compose() {
     run 'cd examples/containers; docker compose --progress quiet up -d'
     wait_for run 'docker exec weave weave status'
 }
-remove_compose() { run 'cd examples/containers; docker compose exec -T router weave reset; docker compose --progress quiet down'; }
+remove_compose() {
+    run 'cd examples/containers; docker compose exec -T router weave reset; docker compose --progress quiet down'
+    run 'rm /etc/weave/password'  # the operator has created it
+}
 
 list_remains() {
     on $host sh -c '
