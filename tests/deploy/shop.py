@@ -10,6 +10,7 @@ from typing import NamedTuple
 from tests.deploy.operator import PROJECT
 from tests.lab.dockerd import IMAGE, Dockerd
 from tests.sites.proxies import TRAEFIK, WEAVE_PROVIDER, mount_program
+from weave.errors import EnvironmentFailure
 from weave.lab import probes
 
 APP = Path(__file__).with_name("app.py")
@@ -75,11 +76,14 @@ class Load:
     def wait_for_version(self, version: str) -> list[Response]:
         """Wait until all paths return only this version, and return the responses since the previous call."""
 
-        def is_settled(responses: list[Response]) -> bool:
-            latest = responses[-10 * len(self._paths) :]
-            return {(row.path, row.text) for row in latest} == {(path, version) for path in self._paths}
+        def read_if_settled() -> list[Response]:
+            responses = self._read()[self._skipped :]
+            latest = {(row.path, row.text) for row in responses[-10 * len(self._paths) :]}
+            if latest != {(path, version) for path in self._paths}:
+                raise EnvironmentFailure(f"the latest responses are {sorted(latest)}")
+            return responses
 
-        responses = probes.wait_for(lambda: self._read()[self._skipped :], is_settled, f"not {version}", SETTLE_S)
+        responses = probes.wait_for(read_if_settled, bool, f"not {version}", SETTLE_S)
         self._skipped += len(responses)
         return responses
 
@@ -93,4 +97,4 @@ def send_load(daemon: Dockerd, *paths: str) -> Iterator[Load]:
     try:
         yield Load(daemon, paths)
     finally:
-        daemon.run("exec", client, "sh", "-c", "kill $(cat /pid); : > /load")
+        daemon.run("exec", client, "sh", "-c", "kill -KILL $(cat /pid); : > /load")
