@@ -5,9 +5,10 @@ A Caddyfile gets only validated host names, IPs and ports, so no label can add a
 Caddy counts a cancelled upload as a failure, so any visitor could take the containers of a site out of service.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from hashlib import blake2s
 
+from weave.api.replacements import MAX_HOLD_S
 from weave.api.traffic.sites import PROVIDER_PORT, ProxyType
 from weave.model.addresses import IPAddress, join_host_port
 from weave.traffic.sites.proxies.revisions import Document, build_document
@@ -27,11 +28,10 @@ import /etc/caddy/*.caddy
 	lb_policy round_robin
 	lb_try_duration 5s
 	stream_close_delay 24h
-	transport http {
-		dial_timeout 1500ms
-	}
 }
 """
+FAILOVER_DIAL_TIMEOUT_MS = 1500
+"""How long Caddy waits for one of several backends. An only backend gets the whole hold of an update."""
 _REVISION_SITE = """
 # The router reads here which revision of this file Caddy has loaded.
 http://127.0.0.1:{port} {{
@@ -91,10 +91,18 @@ def render_caddyfile(table: SiteTable, memberships: Memberships, proxy_type: Pro
     for router in filter(ProxyScope(table, memberships).includes, table.routers()):
         if router.applies_to(proxy_type) and (service := table.service_of(router)) is not None:
             [host_name] = router.proxy_object.rule.host_names
-            upstreams = " ".join(server["url"] for server in _list_servers(table, service, memberships))
-            handler = f"reverse_proxy {upstreams} {{\n\t\timport weave_upstream\n\t}}" if upstreams else "respond 503"
+            handler = _render_caddy_handler([server["url"] for server in _list_servers(table, service, memberships)])
             blocks[host_name] = f"\n{scheme}://{host_name} {{\n\t{handler}\n}}\n"
     return CADDYFILE_HEADER + "".join(blocks[host_name] for host_name in sorted(blocks))
+
+
+def _render_caddy_handler(upstreams: Sequence[str]) -> str:
+    if not upstreams:
+        return "respond 503"
+    timeout_ms = FAILOVER_DIAL_TIMEOUT_MS if len(upstreams) > 1 else MAX_HOLD_S * 1000
+    lines = ["import weave_upstream", "transport http {", f"\tdial_timeout {timeout_ms}ms", "}"]
+    options = "".join(f"\t\t{line}\n" for line in lines)
+    return f"reverse_proxy {' '.join(upstreams)} {{\n{options}\t}}"
 
 
 def revision_of(caddyfile: str) -> str:
