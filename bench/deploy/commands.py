@@ -29,7 +29,7 @@ SERVICES = {
 }
 PLACEMENT = {"h1": ["web"], "h2": ["web", "api"], "h3": ["worker"]}
 CHANGE = "date +%N > version"
-WEAVE, COMPOSE = "weave compose up", "docker compose up"
+WEAVE, COMPOSE = "weave", "Docker"
 
 
 def add_options(_parser: argparse.ArgumentParser) -> None:
