@@ -153,10 +153,12 @@ class Reconciler:
 
     async def _wait_until_due(self) -> None:
         with trio.CancelScope(deadline=min(self._next_reconcile_at, self._next_resync_at)) as self._wakeup_scope:
-            if self._wait_for_change is not None:
+            if self._wait_for_change is None:
+                await trio.sleep_forever()
+            else:
                 await self._wait_for_change()
-                self.trigger()
-            await trio.sleep_forever()
+                # Nothing watches during the debounce. So `reconcile_now` must not postpone its end, as with a trigger.
+                await trio.sleep(self._debounce_s)
         if trio.current_time() >= self._next_resync_at:
             self._schedule_resync()
             if self._on_resync is not None:

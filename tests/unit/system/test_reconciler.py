@@ -64,6 +64,18 @@ async def test_a_watched_event_source_triggers_passes(autojump_clock, nursery):
     assert controller.times == [0, 6, 11]
 
 
+async def test_a_direct_pass_during_the_debounce_does_not_end_the_watch(autojump_clock, nursery):
+    send, receive = trio.open_memory_channel(1)
+    controller = await started(nursery, watch=receive.receive, debounce_s=1)
+    send.send_nowait("changed")
+    await trio.sleep(0.5)
+    await controller.reconciler.reconcile_now()
+    await trio.sleep(4.5)
+    send.send_nowait("changed")
+    await trio.sleep(10)
+    assert controller.times == [0, 0.5, 1, 6]
+
+
 async def test_the_earliest_deadline_wins_and_a_pass_clears_the_others(autojump_clock, nursery):
     controller = await started(nursery)
     for deadline in (9, 5, 7):
