@@ -11,8 +11,11 @@ from tests.deploy.shop import Response, count_lost
 
 DETECTION_S = 0.5
 """The time in which the router must notice that the successor listens, and end the hold."""
-ANSWER_S = 0.9
-"""The time for an answer on a busy machine. It is shorter than any pause between two SYNs."""
+HANDSHAKE_S = 0.9
+"""The time for a name, a proxy and the handshake. It is shorter than any pause between two SYNs.
+
+The answer is not timed, because all held requests reach the server at once, and queue for its CPU.
+"""
 LINEAR_TIMEOUTS = Path("/proc/sys/net/ipv4/tcp_syn_linear_timeouts")
 
 
@@ -44,6 +47,6 @@ def _list_late_responses(update: Update) -> Iterator[Response]:
     ready_at = update.listening_at + DETECTION_S
     for response in update.responses:
         syn_times = (response.started_at + offset for offset in syn_offsets)
-        due_at = next((sent_at for sent_at in syn_times if sent_at >= ready_at), ready_at) + ANSWER_S
-        if not response.is_lost and response.started_at + response.seconds > due_at:
+        due_at = next((sent_at for sent_at in syn_times if sent_at >= ready_at), ready_at) + HANDSHAKE_S
+        if response.connected_at > due_at:
             yield response

@@ -12,6 +12,7 @@ import os
 import signal
 import socket
 import socketserver
+import struct
 import sys
 import threading
 import time
@@ -20,39 +21,44 @@ SITE = "shop.example.com"
 INTERVAL_S = 0.1
 ANSWER_S = 0.2
 REQUEST_TIMEOUT_S = 12
+LAST_DATA_SENT = struct.Struct("44xI")
+"""The field of `tcp_info` with the milliseconds since the last answer, or else since the handshake."""
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """Responds with the version. The path `/N` takes N seconds."""
+    """Responds with the version, and with the time of the TCP handshake. The path `/N` takes N seconds."""
 
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
     def do_POST(self) -> None:
+        info = self.connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, LAST_DATA_SENT.size)
+        connected_at = time.time() - LAST_DATA_SENT.unpack(info)[0] / 1000
         time.sleep(float(self.path[1:]) if self.path[1:].isdigit() else ANSWER_S)
         body = sys.argv[2].encode()
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+        headers = f"Connected-At: {connected_at:.2f}\r\nContent-Length: {len(body)}\r\n"
+        self.wfile.write(b"HTTP/1.1 200 OK\r\n%s\r\n%s" % (headers.encode(), body))
 
     do_GET = do_POST  # noqa: N815 - the name that http.server calls
 
 
 class Server(socketserver.ThreadingTCPServer):
-    request_queue_size = 256
+    request_queue_size = 1024
     allow_reuse_address = True
 
 
 def request(path: str, connection: http.client.HTTPConnection) -> None:
-    started_at = time.time()
+    started_at, connected_at = time.time(), "0"
     try:
         connection.request("POST", "/", headers={"Host": SITE})
         response = connection.getresponse()
-        body = response.read().decode()
+        body, connected_at = response.read().decode(), response.getheader("Connected-At", "0")
         result = f"ok {body}" if response.status == http.HTTPStatus.OK else f"lost {response.status}"
     except (OSError, http.client.HTTPException) as error:
         result = f"lost {type(error).__name__}"
     if result.startswith("lost") or not path.startswith("keep-alive:"):
         connection.close()
-    os.write(1, f"{path} {result} {time.time() - started_at:.2f} {started_at:.2f}\n".encode())
+    os.write(1, f"{path} {result} {time.time() - started_at:.2f} {started_at:.2f} {connected_at}\n".encode())
 
 
 def load(path: str) -> None:

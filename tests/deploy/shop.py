@@ -53,6 +53,8 @@ class Response(NamedTuple):
     seconds: float
     started_at: float
     """Unix time."""
+    connected_at: float
+    """The Unix time at which the server's kernel has completed the handshake; 0 for a lost request."""
 
 
 def count_lost(responses: Iterable[Response]) -> Counter[str]:
