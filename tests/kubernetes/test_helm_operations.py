@@ -148,7 +148,7 @@ def test_a_password_can_be_turned_on_and_off(workload: Workload) -> None:
 
 
 def test_a_switch_to_the_manifest_and_back_leaves_no_container_or_option(workload: Workload) -> None:
-    """Runs the steps of docs/kubernetes.md."""
+    """Runs the steps of docs/reference/installation.md."""
     cluster, manifest = workload.cluster, with_kernel_links((BUILT / "kubernetes" / "weave.yaml").read_text())
     with lossless_traffic(workload):
         cluster.kubectl(*SYSTEM, "delete", "secrets", "-l", f"owner=helm,name={RELEASE}")

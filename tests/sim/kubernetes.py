@@ -15,10 +15,12 @@ from ipaddress import ip_network
 
 from tests.sim.world import InvariantBroken, World
 from tests.unit.ipam.cluster import Cluster, Host, peer
+from weave.api.members import MemberList
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import SeedMode
 from weave.ipam.effects import Outcome
 from weave.kube import limits
+from weave.kube.node.member_sync import list_members
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.record import join, reclaim
 from weave.kube.node.record.membership import (
@@ -33,6 +35,8 @@ RANGE = ip_network("10.32.0.0/26")
 """Small enough that nodes ask each other for space, and use the space that they took over."""
 MAX_MACHINES = 5
 MAX_PODS = 8
+BURST_PODS = 30
+"""So many pods make a node use the space that it took over."""
 TURN_S = 5.0
 """The longest interval between two turns of a machine."""
 SETTLE_S = 2.5 * limits.LEASE_S
@@ -114,8 +118,9 @@ class Simulation:
         self.world.run(60.0)
         self.back_up()
         kinds = (self.add_machine, self.clone, self.reinstall, self.crash, self.power_on, self.delete_node)
+        disasters = (self.partition, self.heal, self.back_up, self.restore, self.undo_removal)
         for _ in range(events):
-            event = self.rng.choice((*kinds, self.partition, self.heal, self.back_up, self.restore))
+            event = self.rng.choice((*kinds, *disasters))
             self.world.note(event.__name__)
             event()
             self.world.run(self.world.now + self.rng.choice((2.0, 20.0, 90.0)))
@@ -177,6 +182,24 @@ class Simulation:
         self.record, identities = self.rng.choice(self.backups)
         self.identities = dict(identities)
 
+    def undo_removal(self) -> None:
+        """Remove a node, and restore a record without its tombstone. The node then returns, but reaches no peer."""
+        machine = self.rng.choice(self.machines)
+        self.back_up()
+        backup = self.rng.choice((self.backups[0], self.backups[-1]))  # the first backup may not list the node
+        self.identities.pop(machine.node, None)
+        self.power_off(machine)
+        self.world.run(self.world.now + 2 * limits.POLL_RECORD_S)
+        for other in self.machines:
+            if other.reclaimer is not None and other.node in self.identities:
+                for _ in range(BURST_PODS):
+                    self.start_pod(other)
+        self.world.run(self.world.now + 2 * TURN_S)
+        self.record, self.identities = backup[0], dict(backup[1])
+        machine.side = max(other.side for other in self.machines) + 1
+        self.boot(machine)
+        self.world.run(self.world.now + limits.POLL_RECORD_S)
+
     def repair(self) -> None:
         """End the partition, and either boot or delete each node that is off."""
         self.heal()
@@ -210,6 +233,7 @@ class Simulation:
         self.world.after(self.rng.uniform(0.5, TURN_S), self.take_turn, machine)
         if machine.reclaimer is not None:
             self.publish_identity(machine)
+            self.write_members_file(machine)
             self.mesh.receive_endpoints(self.mesh[machine.number])
             if self.are_pods_changing:
                 self.run_kubelet(machine)
@@ -224,6 +248,10 @@ class Simulation:
     def publish_identity(self, machine: Machine) -> None:
         if machine.node in self.identities:
             self.identities[machine.node] = machine.peer
+
+    def write_members_file(self, machine: Machine) -> None:
+        members = MemberList(list_members(self.list_nodes(), {}).values())
+        self.mesh.set_ready_peers(machine.number, *members.ready_peers)
 
     def list_nodes(self) -> dict[str, NodeView]:
         running = {machine.node for machine in self.machines if machine.reclaimer is not None}
@@ -271,6 +299,7 @@ class Simulation:
         self.mesh.hosts.setdefault(machine.peer, Host(machine.peer, SeedMode(tuple(map(PeerName, seed)))))
         self.mesh.sides[machine.peer] = machine.side
         self.mesh.start(machine.number)
+        self.write_members_file(machine)
         self.mesh.prime(machine.number)
         while machine.pods:
             self.mesh.release(machine.number, machine.pods.pop())
@@ -278,10 +307,13 @@ class Simulation:
     def run_kubelet(self, machine: Machine) -> None:
         """Start or delete a pod. A deleted node gets no new pods."""
         if len(machine.pods) < MAX_PODS and machine.node in self.identities and self.rng.random() < 0.7:
-            machine.pods.append(f"pod-{self.world.events}")
-            self.mesh.allocate(machine.number, machine.pods[-1])
+            self.start_pod(machine)
         elif machine.pods:
             self.mesh.release(machine.number, machine.pods.pop(self.rng.randrange(len(machine.pods))))
+
+    def start_pod(self, machine: Machine) -> None:
+        machine.pods.append(f"pod-{self.world.events}-{len(machine.pods)}")
+        self.mesh.allocate(machine.number, machine.pods[-1])
 
     def run_agent(self, machine: Machine, reclaimer: reclaim.IpRangeReclaimer) -> None:
         if self.world.now < machine.next_poll_at:

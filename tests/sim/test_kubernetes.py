@@ -6,6 +6,7 @@ import pytest
 
 from tests.sim.kubernetes import Simulation
 from tests.sim.world import InvariantBroken
+from weave.ipam.status import IpamStatus
 from weave.kube.node.record import join
 from weave.kube.node.record.reclaim import IpRangeReclaimer
 
@@ -46,6 +47,7 @@ def accept_copies(inputs):
         pytest.param(join, "decide_join_step", accept_copies, "runs with the identity", id="clones join"),
         pytest.param(IpRangeReclaimer, "_find_orphans", lambda *_: [], "still own space|no pod", id="orphans stay"),
         pytest.param(IpRangeReclaimer, "_unconnected_nodes", lambda *_: [], "is held by", id="takeover in a partition"),
+        pytest.param(IpamStatus, "needs_sync_reply", False, "is held by", id="the stored ring is trusted"),
     ],
 )
 def test_a_planted_mistake_is_found(owner, name, mistake, error, monkeypatch):

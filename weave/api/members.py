@@ -1,6 +1,7 @@
 """The list of `--members-file`: the peers that a router without a password admits. No I/O.
 
-On Kubernetes, `weave.kube.node.member_sync` writes the file from the cluster's Node objects.
+On Kubernetes, `weave.kube.node.member_sync` writes the file from the cluster's Node objects. IPAM reads it too, even
+with a password, to learn which nodes are Ready.
 A member is identified by its public keys, because its peer name is only a 46-bit hash of them.
 """
 
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from weave.errors import RemoteError
 from weave.model.addresses import ip_address, is_address
 from weave.model.names import PeerName, is_peer_name
-from weave.schema import Key, Record, list_of, text
+from weave.schema import BOOL, Key, Record, list_of, text
 
 MEMBERS_FILE = "members.json"
 """The name of the file in the state directory of a Kubernetes node."""
@@ -31,6 +32,8 @@ class Member:
     public_key: str
     """The result of `format_public_key`."""
     addresses: tuple[str, ...]
+    is_ready: bool = False
+    """The API server lists the node as Ready."""
 
 
 def format_public_key(identity: bytes) -> str:
@@ -45,6 +48,7 @@ class MemberList:
         self.members = tuple(members)
         self.addresses = frozenset(ip_address(address) for member in self.members for address in member.addresses)
         self.peers = frozenset(member.peer for member in self.members)
+        self.ready_peers = frozenset(member.peer for member in self.members if member.is_ready)
         self._keys = frozenset((member.peer, member.public_key) for member in self.members)
 
     def has_peer(self, peer: PeerName, identity: bytes | None) -> bool:
@@ -64,6 +68,7 @@ _MEMBER = Record(
     peer=Key("peer", _TEXT.require(is_peer_name, "a peer name").convert(PeerName, str)),
     public_key=Key("key", _TEXT),
     addresses=Key("addresses", list_of(_TEXT.require(is_address, "an IP address"), MAX_NODE_ADDRESSES)),
+    is_ready=Key("ready", BOOL, omits_default=True),
 )
 _FILE = Record(_MembersFile, members=Key("members", list_of(_MEMBER, MAX_MEMBERS)))
 

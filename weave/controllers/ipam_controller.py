@@ -1,14 +1,19 @@
 """Connect the allocators to the mesh: their gossip, their messages, and the events that affect the ring."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from store import Store
+from weave.api.members import MAX_FILE_BYTES, decode_members
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.gossip import endpoints
 from weave.controllers.containers.gossip.remote_endpoints import Announced, announced_addresses
+from weave.controllers.member_admission import POLL_S
 from weave.controllers.peer_state import LocalPeerState, StateFileOrigin
+from weave.errors import RemoteError
 from weave.ipam.allocators import Allocators
 from weave.mesh import channels
 from weave.mesh.effects import (
@@ -21,6 +26,8 @@ from weave.mesh.effects import (
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
+from weave.system.reconciler import Reconciler
+from weave.system.text_files import StatSignature, read_file, stat_signature
 
 IPAM_KIND = "ipam"
 
@@ -30,6 +37,8 @@ class IpamController:
 
     def __init__(self, settings: Settings, state: LocalPeerState, store: Store, mesh: MeshService) -> None:
         self._mesh = mesh
+        self._nodes_file = settings.nodes_file
+        self._nodes_file_signature: StatSignature = ()
         ranges = settings.ipalloc_range
         self.allocators = (
             None
@@ -51,9 +60,13 @@ class IpamController:
         """Return the task and the gossip handlers of IPAM; a component without either if IPAM is disabled."""
         if self.allocators is None:
             return Component(name="addresses")
+        node_tasks = []
+        if self._nodes_file is not None:
+            reconcile = partial(self._update_ready_peers, self.allocators, self._nodes_file)
+            node_tasks.append(Reconciler("ready-nodes", reconcile, impact="cannot read the nodes", resync_s=POLL_S).run)
         return Component(
             name="addresses",
-            tasks=(self.allocators.run,),
+            tasks=(*node_tasks, self.allocators.run),
             message_handlers={IPAM_KIND: self.allocators.handle_unicast},
             gossip_handlers={channels.IPAM: self._on_ipam_ring_changed},
             on_peers_changed=self._update_ipam_peers,
@@ -101,6 +114,14 @@ class IpamController:
                 )
             )
             self.allocators.peers_changed(reachable, self._mesh.core.nicknames())
+
+    async def _update_ready_peers(self, allocators: Allocators, path: Path) -> None:
+        signature = stat_signature(path)
+        if signature == self._nodes_file_signature:
+            return
+        with suppress(OSError, RemoteError):  # the last list applies until the agent has replaced the file
+            allocators.ready_peers_changed(decode_members(read_file(path, MAX_FILE_BYTES)).ready_peers)
+            self._nodes_file_signature = signature
 
     def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:
         self._mesh.send(peer, IPAM_KIND, payload)

@@ -187,6 +187,11 @@ class Allocators:
         for service in self._ipam_by_ip_version.values():
             service.targets_changed(targets)
 
+    def ready_peers_changed(self, peers: frozenset[PeerName]) -> None:
+        """Update the set of peers whose Kubernetes nodes are Ready."""
+        for service in self._ipam_by_ip_version.values():
+            service.ready_peers_changed(peers)
+
     def set_exclusions(
         self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], last_resort: Collection[IPAddress] = ()
     ) -> None:

@@ -365,6 +365,11 @@ class IpamCore(IpamStatus):
             self._ring_member.check_ring_precedence()
         return self._collect_effects(now)
 
+    def ready_peers_changed(self, peers: frozenset[PeerName], now: float) -> list[Effect]:
+        """Update the set of peers whose Kubernetes nodes are Ready."""
+        self.ready_peers = peers
+        return self._collect_effects(now)
+
     def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
         """Process changed gossip entries. Entries with this peer's name come from a previous router process."""
         ranges: list[tuple[PeerName, RangeEntry]] = []
@@ -471,9 +476,16 @@ class IpamCore(IpamStatus):
         elif self._ring_member is None:
             self._join_or_create_ring(now)
         if self._ring_member is not None:
+            self._sync_until_peer_replies(now)
             self._ring_member.process_requests_and_timers(now)
             self._record_membership_progress(self._ring_member)
         return self._outbox.drain()
+
+    def _sync_until_peer_replies(self, now: float) -> None:
+        if not self.reachable and self.me not in self.ready_peers:
+            self.startup_sync.has_reply = False  # the Node may be deleted, so a takeover may be under way
+        if self.startup_sync.is_done and self.needs_sync_reply:
+            self.startup_sync.start(now, settle_s=START_SETTLE_S)
 
     def _record_membership_progress(self, member: RingMember) -> None:
         """Store that a solo host has got a peer, or that a former solo host owns all of its addresses."""

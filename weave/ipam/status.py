@@ -23,6 +23,10 @@ from weave.model.names import PeerName
 ALL_LOST = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
 WAITING = "waiting for IP(s) to become available"
 SYNCING = "asking the other peers whether this one still owns its addresses; continues within a minute in any case"
+ISOLATED = (
+    "waiting for a connection to another Ready node, which may have taken over this node's addresses; see "
+    "`weave status connections`"
+)
 RESET_NEWER = (
     "if a host has lost its state file, run `weave reset` on that host and on the hosts that joined it since, and "
     "join them again; otherwise reset the side whose ring was created last"
@@ -56,6 +60,8 @@ class IpamStatus:
         """The ring; None until this peer has one."""
         self.reachable: frozenset[PeerName] = frozenset()
         """The reachable peers, without this one."""
+        self.ready_peers: frozenset[PeerName] = frozenset()
+        """The peers whose Kubernetes nodes are Ready, which may include this one; empty outside Kubernetes."""
         self.nicknames: Mapping[PeerName, str] = {}
         self.refused: Counter[str] = Counter()
         """Counters of invalid data from other peers, by reason."""
@@ -67,6 +73,15 @@ class IpamStatus:
         """Whether this host has left its solo ring, and does not own all of its containers' addresses yet."""
         self.contested: dict[int, str] = {}
         """Addresses that are in use both here and on another host, each with a description of the remote container."""
+
+    @property
+    def needs_sync_reply(self) -> bool:
+        """Return whether allocation must wait for the ring of another peer, without a timeout.
+
+        Kubernetes nodes take over the space of a deleted node, and a restore of etcd can erase the record of that. So
+        the stored ring proves nothing while another node is Ready.
+        """
+        return not self.startup_sync.has_reply and any(peer != self.me for peer in self.ready_peers)
 
     def lookup(self, ident: str, subnet: IPNetwork | None = None) -> list[IPInterface]:
         """Return the addresses of `ident`, in one subnet or all."""
@@ -109,7 +124,9 @@ class IpamStatus:
             return "owners-unreachable", ALL_LOST
         if not self.address_requests.pending_by_id:
             return "ready", "ready"
-        return ("waiting", WAITING) if self.startup_sync.is_done else ("syncing", SYNCING)
+        if self.startup_sync.is_done:
+            return "waiting", WAITING
+        return "syncing", ISOLATED if self.needs_sync_reply else SYNCING
 
     def view(self) -> IpamView:
         """Return a snapshot of the allocator's state for status reports."""

@@ -1,8 +1,10 @@
 """Routers with a members file and no password, as on Kubernetes."""
 
 import signal
+import subprocess
 from collections.abc import Mapping
 from contextlib import chdir
+from dataclasses import replace
 from itertools import combinations
 from pathlib import Path
 
@@ -17,6 +19,8 @@ from tests.lab.world import LAB, World, fresh, sleeve_only
 from tests.scripts import read_script
 from weave.api.members import encode_members
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN
+from weave.ipam.limits import SYNC_GRACE_S
+from weave.ipam.status import ISOLATED
 from weave.kube.node.files import write_file
 from weave.lab import probes
 from weave.lab.names import UNDERLAY, underlay_address
@@ -115,3 +119,19 @@ def test_routers_follow_the_file_and_admit_no_peer_without_it(tmp_path: Path) ->
         assert probes.connected_peers(net.report("h1")) == {"h2"}
         assert net.reaches("b", ips["a"])
         assert "admits only its nodes" in net.refused("h1", "invite")
+
+
+def test_a_restarted_router_with_a_password_assigns_no_ip_while_an_unreachable_node_is_ready(tmp_path: Path) -> None:
+    file = tmp_path / "members.json"
+    with fresh("ready") as net:
+        net.lab.up(2, options=(f"--members-file={file}", "--password=the password of the cluster"))
+        net.container("h1", "a")
+        members = [stop_and_identify(net.lab, host) for host in ("h1", "h2")]
+        write_file(file, encode_members(replace(member, is_ready=True) for member in members), 0o600)
+        net.lab.start("h1")
+        with net.box("h1", "b") as box, probes.run_in_background(net.lab, "h1", "weave", "attach", box.netns) as attach:
+            net.wait("h1", lambda report: report["IPAM"]["Status"] == ISOLATED, "does not wait for h2")
+            with pytest.raises(subprocess.TimeoutExpired):
+                attach.wait(SYNC_GRACE_S + 1)
+            write_file(file, encode_members(members), 0o600)
+            assert attach.communicate(timeout=30)[0].strip()

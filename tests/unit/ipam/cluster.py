@@ -196,6 +196,11 @@ class Cluster:
         assert host.core is not None
         self._feed(host, host.core.targets_changed(frozenset(map(peer, targets)), self.world.now))
 
+    def set_ready_peers(self, number: int, *peers: PeerName) -> None:
+        host = self[number]
+        assert host.core is not None
+        self._feed(host, host.core.ready_peers_changed(frozenset(peers), self.world.now))
+
     # --- requests ----------------------------------------------------------------------------------------------------
 
     def allocate(self, number: int, ident: str, subnet: IPNetwork | None = None) -> int:

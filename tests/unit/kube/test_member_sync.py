@@ -38,9 +38,10 @@ async def test_the_agent_publishes_its_key_and_follows_the_nodes(tmp_path, monke
     scene.cluster.nodes["n2"]["metadata"]["annotations"] = {IDENTITY_ANNOTATION: f"{YOU} {KEY}"}
     save_identity(tmp_path, f"{ME} {KEY}")
     (tmp_path / MEMBERS_FILE).write_text("corrupt")
-    local = Member("n1", ME, KEY, ("192.0.2.1",))
+    local = Member("n1", ME, KEY, ("192.0.2.1",), is_ready=True)
+    remote = Member("n2", YOU, KEY, ("192.0.2.2",), is_ready=True)
     async with scene.playing():
-        await until(lambda: load_members(tmp_path) == {"n1": local, "n2": Member("n2", YOU, KEY, ("192.0.2.2",))})
+        await until(lambda: load_members(tmp_path) == {"n1": local, "n2": remote})
         scene.cluster.delete_node("n1")
         scene.cluster.add_node("n1", "192.0.2.1")
         await until(lambda: "annotations" in scene.cluster.nodes["n1"]["metadata"])

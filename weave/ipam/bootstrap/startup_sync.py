@@ -5,7 +5,8 @@
 * When a peer joins an existing ring: a previous process of this peer may have owned a part of that ring.
 * After a system suspend or a partition: another peer may have taken over the local space.
 
-Until another peer responds or the sync times out, this peer neither allocates addresses nor grants space.
+Until another peer responds or the sync times out, this peer neither allocates addresses nor grants space. On
+Kubernetes, a sync that times out can start again (`IpamStatus.needs_sync_reply`).
 """
 
 from collections.abc import Sequence
@@ -25,6 +26,8 @@ class StartupRingSync:
 
     def __init__(self, rng: Random) -> None:
         self.is_done = False
+        self.has_reply = False
+        """Whether the reply of a peer has completed a sync, as opposed to a timeout."""
         self._rng = rng
         self._timeout_at = inf
         self._next_request_at = inf
@@ -81,6 +84,7 @@ class StartupRingSync:
     def record_ring_sync_reply(self, now: float) -> bool:
         """Record that a peer has answered the ring sync request; return whether the sync is complete."""
         self.is_done = self.is_done or now >= self._min_duration_ends_at
+        self.has_reply |= self.is_done
         self._next_request_at = max(self._next_request_at, self._min_duration_ends_at)
         return self.is_done
 

@@ -36,9 +36,9 @@ def list_members(nodes: Mapping[str, NodeView], previous: Mapping[str, Member]) 
         peer, _, key = node.identity.partition(" ")
         addresses = node.all_addresses[:MAX_NODE_ADDRESSES]
         if is_peer_name(peer):
-            members[name] = Member(name, PeerName(peer), key, addresses)
+            members[name] = Member(name, PeerName(peer), key, addresses, is_ready=node.is_ready)
         elif name in previous:
-            members[name] = replace(previous[name], addresses=addresses)
+            members[name] = replace(previous[name], addresses=addresses, is_ready=node.is_ready)
     return members
 
 
@@ -52,6 +52,13 @@ def load_members(state_dir: Path) -> dict[str, Member]:
 def save_members(state_dir: Path, members: Mapping[str, Member]) -> None:
     """Write the router's members file."""
     write_if_changed(state_dir / MEMBERS_FILE, encode_members(members[node] for node in sorted(members)), 0o600)
+
+
+def forget_readiness(state_dir: Path) -> None:
+    """List no node as Ready in the members file, so that IPAM waits for no node during an outage of the API server."""
+    members = load_members(state_dir)
+    if any(member.is_ready for member in members.values()):
+        save_members(state_dir, {node: replace(member, is_ready=False) for node, member in members.items()})
 
 
 async def publish_identity(client: KubeClient, state_dir: Path, node: NodeView | None) -> None:
@@ -104,6 +111,6 @@ class MemberSync:
         members = list_members(nodes, previous)
         for name, evict_at in self._evict_at_by_node.items():
             if now < evict_at:
-                members[name] = previous[name]
+                members[name] = replace(previous[name], is_ready=False)
                 self.reconciler.trigger_at(evict_at)
         save_members(self._options.state_dir, members)

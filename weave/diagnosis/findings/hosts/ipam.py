@@ -16,7 +16,7 @@ def ipam_findings(ipam: IpamStatus) -> Iterator[Finding]:
         yield codes.IPAM_AWAITING_NETWORK.finding(range=ipam.range)
         return
     if ipam.status_code == "syncing":
-        return  # this resolves itself within a minute
+        return  # this ends within a minute, or else a finding about the connections names the cause
     unreachable = [owner.display_name for owner in ipam.owners if not owner.is_reachable]
     has_requests = bool(ipam.pending_request_subnets or ipam.pending_claim_count)
     if ipam.status_code == "owners-unreachable" or (has_requests and unreachable):

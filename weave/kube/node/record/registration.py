@@ -20,7 +20,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
 from weave.kube.failure import ApiFailure
-from weave.kube.node.member_sync import list_members, load_members, publish_identity, save_members
+from weave.kube.node.member_sync import forget_readiness, list_members, load_members, publish_identity, save_members
 from weave.kube.node.nodes import NodeView, describe_node_ip_in_range, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
 from weave.kube.node.record.join import (
@@ -230,6 +230,7 @@ class NodeRegistration:
         log.warning(
             "API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer_name)
         )
+        forget_readiness(self._options.state_dir)
         return self._stored_membership.ipam_seed_peers
 
     def _log_wait_reason(self, message: str) -> None:

@@ -6,13 +6,15 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from tests.unit.api.fake import YOU
 from tests.unit.kube.cluster import FakeCluster
 from tests.unit.kube.server import AUTHORITY, serving, until
+from weave.api.members import Member
 from weave.errors import LocalError
 from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
-from weave.kube.node.member_sync import load_members
+from weave.kube.node.member_sync import load_members, save_members
 from weave.kube.node.nodes import IDENTITY_ANNOTATION
 from weave.kube.node.options import parse_options
 from weave.kube.node.record import registration
@@ -68,9 +70,11 @@ async def test_member_starts_without_the_api_server_and_a_new_node_waits(tmp_pat
 
     async with asking(cluster) as client:
         seed = await register_node(options_for(tmp_path, "n1"), client)
+        save_members(tmp_path / "n1", {"n3": Member("n3", YOU, "key", (), is_ready=True)})
         cluster.is_down = True
         monkeypatch.setattr(limits, "OFFLINE_START_S", 0.0)
         assert await register_node(options_for(tmp_path, "n1"), client) == seed
+        assert load_members(tmp_path / "n1") == {"n3": Member("n3", YOU, "key", (), is_ready=False)}
         asked = len(cluster.asked)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(register_node, options_for(tmp_path, "n2"), client)
