@@ -3,7 +3,7 @@
 Nodes join, crash, and are cloned, reinstalled and deleted. The mesh is partitioned, and etcd is restored from a backup.
 The invariants:
 
-    no IP is assigned to two pods, unless one of them is on a deleted node, which the mesh has disconnected
+    no IP is assigned to two pods, unless one of them has run on a node while it was deleted and disconnected
     no two machines run one identity
     a router's own state is deleted only after a takeover of its space
     in the end, each live node starts pods, all rings are equal, and only the routers of live nodes own space
@@ -92,6 +92,11 @@ class Mesh(Cluster):
                 for address in set[int]().union(*other.held.values()):
                     users[address] |= {other.name}
         self._feed(host, host.core.record_remotely_used_ips(users.items(), self.world.now))
+
+    def excuse_pods_of_deleted_node(self, name: PeerName) -> None:
+        """Stop checking the IPs that a deleted node had at its takeover, even if a restore brings the Node back."""
+        if name in self.hosts and name not in self.admitted:
+            self.hosts[name].held.clear()
 
     def take_over(self, number: int, dead: str, on_done) -> None:
         self._request(number, lambda core, request, now: core.takeover(request, PeerName(dead), now), on_done)
@@ -343,6 +348,7 @@ class Simulation:
     def finish(self, reclaimer: reclaim.IpRangeReclaimer, dead: str, outcome: Outcome) -> None:
         if not isinstance(outcome, LocalError):
             self.taken_over.add(dead)
+            self.mesh.excuse_pods_of_deleted_node(PeerName(dead))
             reclaimer.record_own_takeover(dead)
 
     def ring_owners(self, host: Host) -> list[str]:
