@@ -10,6 +10,7 @@ import shutil
 import subprocess
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,13 @@ pytestmark = flavoured(NFTABLES)
 SYSTEM = ("-n", "kube-system")
 OPERATORS_TARGET = f"{SUBNET}.201"
 TCP_RTO_MAX_S = 120.0
+RESTART = """
+pid=$(pgrep -ox "$0")
+mapfile -d "" command < "/proc/$pid/cmdline"
+kill "$pid"
+while [ -e "/proc/$pid" ]; do sleep 0.1; done
+setsid -f "${command[@]}" &>> "$1"
+"""
 
 
 def weave(cluster: Cluster, node: str, arguments: str) -> str:
@@ -82,7 +90,9 @@ def test_2_pods_outlast_a_reset_and_then_a_restore_of_an_older_etcd(workload: Wo
         "the record does not catch up",
         RETURN_S,
     )
-    cluster.kubectl("annotate", "pods", "--all", "restored=true")  # makes the kubelets correct the restored statuses
+    # Unlike weave, these programs keep waiting for a resource version that the restored etcd has not reached.
+    for node, program in product(cluster.nodes, ("kubelet", "kube-proxy")):
+        cluster.on(node, "bash", "-ec", RESTART, program, str(cluster.disk(node) / "log" / f"{program}.log"))
     all_is_as_before(workload)
     assert (peer_of(cluster, "n2"), workload.addresses) == (new_peer, addresses)
     assert {owner["Peer"] for owner in status(cluster, "n1")["IPAM"]["Owners"]} == {peer_of(cluster, "n1"), new_peer}
