@@ -256,7 +256,7 @@ class Simulation:
 
     def write_members_file(self, machine: Machine) -> None:
         members = MemberList(list_members(self.list_nodes(), {}).values())
-        self.mesh.set_ready_peers(machine.number, *members.ready_peers)
+        self.mesh.set_nodes(machine.number, members.ready_peers, members.peers)
 
     def list_nodes(self) -> dict[str, NodeView]:
         running = {machine.node for machine in self.machines if machine.reclaimer is not None}

@@ -62,7 +62,7 @@ class IpamController:
             return Component(name="addresses")
         node_tasks = []
         if self._nodes_file is not None:
-            reconcile = partial(self._update_ready_peers, self.allocators, self._nodes_file)
+            reconcile = partial(self._update_nodes, self.allocators, self._nodes_file)
             node_tasks.append(Reconciler("ready-nodes", reconcile, impact="cannot read the nodes", resync_s=POLL_S).run)
         return Component(
             name="addresses",
@@ -115,12 +115,13 @@ class IpamController:
             )
             self.allocators.peers_changed(reachable, self._mesh.core.nicknames())
 
-    async def _update_ready_peers(self, allocators: Allocators, path: Path) -> None:
+    async def _update_nodes(self, allocators: Allocators, path: Path) -> None:
         signature = stat_signature(path)
         if signature == self._nodes_file_signature:
             return
         with suppress(OSError, RemoteError):  # the last list applies until the agent has replaced the file
-            allocators.ready_peers_changed(decode_members(read_file(path, MAX_FILE_BYTES)).ready_peers)
+            members = decode_members(read_file(path, MAX_FILE_BYTES))
+            allocators.nodes_changed(members.peers, members.ready_peers)
             self._nodes_file_signature = signature
 
     def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:

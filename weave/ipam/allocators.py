@@ -187,10 +187,10 @@ class Allocators:
         for service in self._ipam_by_ip_version.values():
             service.targets_changed(targets)
 
-    def ready_peers_changed(self, peers: frozenset[PeerName]) -> None:
-        """Update the set of peers whose Kubernetes nodes are Ready."""
+    def nodes_changed(self, peers: frozenset[PeerName], ready: frozenset[PeerName]) -> None:
+        """Update the set of peers that are Kubernetes nodes, and the subset whose nodes are Ready."""
         for service in self._ipam_by_ip_version.values():
-            service.ready_peers_changed(peers)
+            service.nodes_changed(peers, ready)
 
     def set_exclusions(
         self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], last_resort: Collection[IPAddress] = ()

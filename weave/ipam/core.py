@@ -91,6 +91,10 @@ class IpamCore(IpamStatus):
         """Ranges that peers published before this peer had a ring, or while it was solo."""
         self._was_any_peer_reachable = False
         """Whether any other peer was reachable since the start."""
+        self._has_node = False
+        """Whether Kubernetes lists this peer as a node."""
+        self._was_node_deleted = False
+        """Whether this peer has lost its Node. Cleared when the Node is back, and all Ready nodes are reachable."""
         self._ring_member: RingMember | None = None
         self._awaited_ring_id: bytes | None = None
         """The ring that replaces this host's solo ring, until its initial allocation arrives."""
@@ -365,9 +369,11 @@ class IpamCore(IpamStatus):
             self._ring_member.check_ring_precedence()
         return self._collect_effects(now)
 
-    def ready_peers_changed(self, peers: frozenset[PeerName], now: float) -> list[Effect]:
-        """Update the set of peers whose Kubernetes nodes are Ready."""
-        self.ready_peers = peers
+    def nodes_changed(self, peers: frozenset[PeerName], ready: frozenset[PeerName], now: float) -> list[Effect]:
+        """Update the set of peers that are Kubernetes nodes, and the subset whose nodes are Ready."""
+        self._was_node_deleted |= self._has_node and self.me not in peers
+        self._has_node = self.me in peers
+        self.ready_peers = ready
         return self._collect_effects(now)
 
     def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
@@ -482,8 +488,14 @@ class IpamCore(IpamStatus):
         return self._outbox.drain()
 
     def _sync_until_peer_replies(self, now: float) -> None:
+        """Restart the sync for as long as an unreachable Kubernetes node may have taken over the local space."""
         if not self.reachable and self.me not in self.ready_peers:
-            self.startup_sync.has_reply = False  # the Node may be deleted, so a takeover may be under way
+            self.startup_sync.has_reply = False  # a deleted node is only "not Ready" at first
+        if self._was_node_deleted:
+            if self.ready_peers - self.reachable - {self.me}:
+                self.startup_sync.has_reply = False  # the peer that replied may have been deleted too
+            elif self._has_node:
+                self._was_node_deleted = False
         if self.startup_sync.is_done and self.needs_sync_reply:
             self.startup_sync.start(now, settle_s=START_SETTLE_S)
 

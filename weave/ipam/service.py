@@ -220,9 +220,9 @@ class IpamService:
         """Update the set of peers that the operator configured this peer to connect to."""
         self._dispatch(lambda core, now: core.targets_changed(targets, now))
 
-    def ready_peers_changed(self, peers: frozenset[PeerName]) -> None:
-        """Update the set of peers whose Kubernetes nodes are Ready."""
-        self._dispatch(lambda core, now: core.ready_peers_changed(peers, now))
+    def nodes_changed(self, peers: frozenset[PeerName], ready: frozenset[PeerName]) -> None:
+        """Update the set of peers that are Kubernetes nodes, and the subset whose nodes are Ready."""
+        self._dispatch(lambda core, now: core.nodes_changed(peers, ready, now))
 
     def set_exclusions(
         self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], last_resort: Collection[IPAddress] = ()

@@ -24,7 +24,7 @@ ALL_LOST = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are 
 WAITING = "waiting for IP(s) to become available"
 SYNCING = "asking the other peers whether this one still owns its addresses; continues within a minute in any case"
 ISOLATED = (
-    "waiting for a connection to another Ready node, which may have taken over this node's addresses; see "
+    "waiting for a connection to a Ready node, which may have taken over this node's addresses; see "
     "`weave status connections`"
 )
 RESET_NEWER = (

@@ -196,10 +196,11 @@ class Cluster:
         assert host.core is not None
         self._feed(host, host.core.targets_changed(frozenset(map(peer, targets)), self.world.now))
 
-    def set_ready_peers(self, number: int, *peers: PeerName) -> None:
+    def set_nodes(self, number: int, ready: Iterable[PeerName], others: Iterable[PeerName] = ()) -> None:
         host = self[number]
         assert host.core is not None
-        self._feed(host, host.core.ready_peers_changed(frozenset(peers), self.world.now))
+        peers = frozenset(ready)
+        self._feed(host, host.core.nodes_changed(peers.union(others), peers, self.world.now))
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
