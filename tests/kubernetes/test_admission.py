@@ -95,7 +95,8 @@ def test_4_a_new_node_joins_within_30_seconds(workload: Workload) -> None:
         if file.is_file():
             file.unlink()
     cluster.boot("n3")
-    wait_for(lambda: cluster.on("n3", "pgrep", "-f", "[w]eave.router --nickname"), bool, "no router starts", 180)
+    # Until the node has mounted its /proc, pgrep also lists the routers of the other nodes.
+    wait_for(lambda: cluster.on("n3", "pgrep", "-f", "[w]eave.router --nickname n3"), bool, "no router starts", 180)
     wait_for(lambda: count_connections(cluster, "n3"), lambda count: count == 2, "n3 does not join", JOIN_S)
     ready(cluster)
     all_is_as_before(workload)
