@@ -205,7 +205,7 @@ def test_a_feature_adds_only_its_own_privileges(values, added):
 
 def test_the_defaults_authenticate_and_encrypt_without_a_generated_secret():
     _, settings = router_of({})
-    assert settings.members_file is not None
+    assert settings.admits_only_members
     assert settings.encrypts
     assert render({}) == render({})
 

@@ -74,9 +74,9 @@ class Settings:
     previous_passwords: tuple[str, ...] = field(repr=False)
     """The accepted passwords from files named `*.previous`. They expire once all known hosts have switched."""
     members_file: Path | None
-    """The list of the peers that may connect; None if a password admits the peers, or if the mesh is open."""
-    nodes_file: Path | None
-    """The value of `--members-file`, even with a password. IPAM reads which nodes are Ready."""
+    """The list of the Kubernetes nodes, from which IPAM learns which nodes are Ready."""
+    admits_only_members: bool
+    """Only the peers of `members_file` may connect, because there is no password."""
     encrypts_for_members: bool
     """The links are encrypted with the keys of `members_file`. `--no-password` turns that off."""
     trusted_subnets: tuple[IPNetwork, ...]
@@ -207,8 +207,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     cluster = parse_cluster(args.cluster_name, ranges, network)
     init_mode = _parse_ipalloc_init(args.ipalloc_init, len(set(args.peers)))
     passwords = _read_passwords(args, environ)
-    nodes_file = None if args.members_file is None else Path(args.members_file).absolute()
-    members_file = None if passwords else nodes_file
+    admits_only_members = args.members_file is not None and not passwords
     return Settings(
         peers=tuple(dict.fromkeys(args.peers)),
         nickname=_parse_nickname(args.nickname or socket.gethostname()),
@@ -217,9 +216,9 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         previous_passwords=tuple(
             _read_password_file(path) for path in args.accept_password_file if path.endswith(".previous")
         ),
-        members_file=members_file,
-        nodes_file=nodes_file,
-        encrypts_for_members=members_file is not None and not args.no_password,
+        members_file=None if args.members_file is None else Path(args.members_file).absolute(),
+        admits_only_members=admits_only_members,
+        encrypts_for_members=admits_only_members and not args.no_password,
         trusted_subnets=_deduplicate_and_check_count(_parse_subnets(args.trusted_subnets), "--trusted-subnets"),
         direct_subnets=_parse_direct_subnets(args.direct_subnets, ranges),
         host=_parse_unicast_address(args.host, "--host") if args.host else None,

@@ -1,19 +1,15 @@
 """Connect the allocators to the mesh: their gossip, their messages, and the events that affect the ring."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 from store import Store
-from weave.api.members import MAX_FILE_BYTES, decode_members
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.gossip import endpoints
 from weave.controllers.containers.gossip.remote_endpoints import Announced, announced_addresses
-from weave.controllers.member_admission import POLL_S
+from weave.controllers.members_file import MembersFile
 from weave.controllers.peer_state import LocalPeerState, StateFileOrigin
-from weave.errors import RemoteError
 from weave.ipam.allocators import Allocators
 from weave.mesh import channels
 from weave.mesh.effects import (
@@ -26,8 +22,6 @@ from weave.mesh.effects import (
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.model.names import PeerName
-from weave.system.reconciler import Reconciler
-from weave.system.text_files import StatSignature, read_file, stat_signature
 
 IPAM_KIND = "ipam"
 
@@ -35,10 +29,15 @@ IPAM_KIND = "ipam"
 class IpamController:
     """Owns the allocators. Without `--ipalloc-range` there are none, and all events are ignored."""
 
-    def __init__(self, settings: Settings, state: LocalPeerState, store: Store, mesh: MeshService) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        state: LocalPeerState,
+        store: Store,
+        mesh: MeshService,
+        members_file: MembersFile | None,
+    ) -> None:
         self._mesh = mesh
-        self._nodes_file = settings.nodes_file
-        self._nodes_file_signature: StatSignature = ()
         ranges = settings.ipalloc_range
         self.allocators = (
             None
@@ -54,19 +53,18 @@ class IpamController:
                 before_request=self._mesh.detect_resume_from_suspend,
             )
         )
+        if members_file is not None:
+            members_file.on_changed.subscribe(partial(self._update_nodes, members_file))
+            self._update_nodes(members_file)
 
     @property
     def component(self) -> Component:
         """Return the task and the gossip handlers of IPAM; a component without either if IPAM is disabled."""
         if self.allocators is None:
             return Component(name="addresses")
-        node_tasks = []
-        if self._nodes_file is not None:
-            reconcile = partial(self._update_nodes, self.allocators, self._nodes_file)
-            node_tasks.append(Reconciler("ready-nodes", reconcile, impact="cannot read the nodes", resync_s=POLL_S).run)
         return Component(
             name="addresses",
-            tasks=(*node_tasks, self.allocators.run),
+            tasks=(self.allocators.run,),
             message_handlers={IPAM_KIND: self.allocators.handle_unicast},
             gossip_handlers={channels.IPAM: self._on_ipam_ring_changed},
             on_peers_changed=self._update_ipam_peers,
@@ -115,14 +113,10 @@ class IpamController:
             )
             self.allocators.peers_changed(reachable, self._mesh.core.nicknames())
 
-    async def _update_nodes(self, allocators: Allocators, path: Path) -> None:
-        signature = stat_signature(path)
-        if signature == self._nodes_file_signature:
-            return
-        with suppress(OSError, RemoteError):  # the last list applies until the agent has replaced the file
-            members = decode_members(read_file(path, MAX_FILE_BYTES))
-            allocators.nodes_changed(members.peers, members.ready_peers)
-            self._nodes_file_signature = signature
+    def _update_nodes(self, file: MembersFile) -> None:
+        """Pass the Kubernetes nodes to IPAM. While the file is unreadable, the last list applies."""
+        if self.allocators is not None and file.members is not None:
+            self.allocators.nodes_changed(file.members.peers, file.members.ready_peers)
 
     def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:
         self._mesh.send(peer, IPAM_KIND, payload)

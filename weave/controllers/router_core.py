@@ -46,6 +46,7 @@ from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.sleeve_sessions import sleeve_config
 from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.controllers.member_admission import MemberAdmission
+from weave.controllers.members_file import MembersFile
 from weave.controllers.mesh_config import build_mesh_core
 from weave.controllers.mirrored_store import MirroredStore
 from weave.controllers.names import external_names
@@ -128,7 +129,8 @@ class RouterCore:
         self.component_registry = ComponentRegistry()
         self.endpoint_watch = GenerationCounter(secrets.randbits(GENERATION_BITS))
         self._build_mesh(state, psks, admission_policy)
-        self.ipam_controller = IpamController(settings, state, self.state_store, self.mesh)
+        self.members_file = None if settings.members_file is None else MembersFile(settings.members_file)
+        self.ipam_controller = IpamController(settings, state, self.state_store, self.mesh, self.members_file)
         self.ipam = self.ipam_controller.allocators
         self._build_link_controllers(state, psks)
         self._build_presence(state)
@@ -196,9 +198,9 @@ class RouterCore:
         )
         self.member_admission = (
             None
-            if settings.members_file is None
+            if self.members_file is None or not settings.admits_only_members
             else MemberAdmission(
-                settings.members_file,
+                self.members_file,
                 self.mesh,
                 self.linked,
                 on_members_changed=self.notify_peers_changed,

@@ -133,7 +133,7 @@ class RouterComponents:
 
         Fail if only members may join, or if the network's password cannot be written to a password file.
         """
-        if self.core.settings.members_file is not None:
+        if self.core.settings.admits_only_members:
             raise LocalError("this cluster admits only its nodes; to add other hosts, create the Secret weave-password")
         mesh = self.core.mesh
         token = make_token(secrets.token_bytes(TOKEN_BYTES))
@@ -254,6 +254,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
     )
     links = (
         core.link_manager.component,
+        None if core.members_file is None else core.members_file.component,
         None if core.member_admission is None else core.member_admission.component,
         Component(name="proof of plain VXLAN", tasks=(core.vxlan_prober.run,)),
         core.direct_routing_component,

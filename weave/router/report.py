@@ -81,7 +81,7 @@ def router_report(
         "UID": uid,
         "Port": settings.port,
         "Encryption": settings.encrypts,
-        "MembersOnly": settings.members_file is not None,
+        "MembersOnly": settings.admits_only_members,
         "PeerDiscovery": not settings.no_discovery,
         "Targets": sorted(target.address for target in core.dial_targets() if target.is_user_configured),
         "TrustedSubnets": [str(subnet) for subnet in settings.trusted_subnets],

@@ -50,6 +50,7 @@ from weave.controllers.links.direct import DirectRoutingController
 from weave.controllers.links.link_modes import ENCRYPTS_FOR_MEMBERS
 from weave.controllers.lww import VersionedValue
 from weave.controllers.member_admission import MEMBERS_ONLY, MemberAdmission
+from weave.controllers.members_file import MembersFile
 from weave.controllers.names.name_servers import DnsServerController
 from weave.controllers.networks.firewall.isolation import NetworkIsolation
 from weave.controllers.synced import InitialGossipSync
@@ -215,13 +216,13 @@ def member_findings(path: Path, *features: str) -> Iterable[Finding]:
     ]
     linked: Any = SimpleNamespace(set_members=Hook(), peers=lambda: peers)
     admission = MemberAdmission(
-        path, FakeMesh(), linked, on_members_changed=Hook(), remove_links_to_unknown_peers=AsyncHook()
+        MembersFile(path), FakeMesh(), linked, on_members_changed=Hook(), remove_links_to_unknown_peers=AsyncHook()
     )
     return admission.component.warnings()
 
 
 async def test_a_missing_members_file(tmp_path: Path) -> None:
-    assert_replayed("members-file-unreadable", BROKEN, member_findings(tmp_path / "members.json"))
+    assert_replayed("members-file-unreadable", BROKEN, MembersFile(tmp_path / "members.json").component.warnings())
 
 
 async def test_a_member_that_does_not_encrypt(tmp_path: Path) -> None:

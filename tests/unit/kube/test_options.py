@@ -66,7 +66,7 @@ def test_router_gets_the_dns_address_and_cluster_domain(environ, addresses, doma
 def test_a_router_without_a_password_admits_only_members(environ, is_members_only, encrypts):
     options = parse_options(["router"], {**NODE, **environ})
     settings = parse_settings(options.router_arguments(["7a:00:00:00:00:01"]), environ)
-    assert (settings.members_file is not None, settings.encrypts) == (is_members_only, encrypts)
+    assert (settings.admits_only_members, settings.encrypts) == (is_members_only, encrypts)
 
 
 def test_router_gets_the_options_of_a_joined_cluster():

@@ -68,7 +68,7 @@ NODE_NEEDS_PASSWORD = Risk(
 MEMBERS_FILE_UNREADABLE = Failure(
     "members-file-unreadable",
     "mesh",
-    "the router admits no peer, because it cannot read {path}: {reason}",
+    "cannot read the nodes from {path}: {reason}; without a password, the router admits no peer",
     remedy="check the log of the container `agent`, which writes that file while the API server is reachable",
 )
 ROUTER_DOES_NOT_ENCRYPT = Risk(
