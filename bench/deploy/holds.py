@@ -7,7 +7,7 @@ from pathlib import Path
 
 from bench.deploy.updates import KEEP_ALIVE, Update, list_rows, measure_with_volume
 from bench.framework.report import AT_MOST, NO_GOAL, Result, Verdict
-from tests.deploy.shop import Response, count_lost
+from tests.deploy.shop import count_lost
 
 DETECTION_S = 0.5
 """The time in which the router must notice that the successor listens, and end the hold."""
@@ -16,6 +16,7 @@ HANDSHAKE_S = 0.9
 
 The answer is not timed, because all held requests reach the server at once, and queue for its CPU.
 """
+MAX_LISTED = 10
 LINEAR_TIMEOUTS = Path("/proc/sys/net/ipv4/tcp_syn_linear_timeouts")
 
 
@@ -28,20 +29,21 @@ def measure(args: argparse.Namespace) -> Result:
     updates, baseline = measure_with_volume(args)
     responses = [response for update in updates for response in update.responses]
     lost = count_lost(responses)
-    late = sum(1 for update in updates for _ in _list_late_responses(update))
+    late = [line for update in updates for line in _describe_late_responses(update)]
     delay_s = max(response.seconds for response in responses if not response.is_lost)
     lossless = "with a volume: requests lost through Traefik, nginx, a name and a service IP"
     overdue = f"with a volume: requests that miss their first SYN from {DETECTION_S} s after the successor listens"
     verdicts = [
         Verdict("held-lost", lost.total() - lost["caddy"] - lost[KEEP_ALIVE], 0, AT_MOST, what=lossless),
-        Verdict("held-late", late, 0, AT_MOST, what=overdue),
+        Verdict("held-late", len(late), 0, AT_MOST, what=overdue),
         Verdict("held-delay", delay_s, NO_GOAL, AT_MOST, "s", what="with a volume: the slowest request"),
     ]
     rows = list_rows(updates, baseline, "an update with a volume")
-    return Result("holds", rows, verdicts, [f"{len(updates)} updates with a volume, with {len(responses)} requests"])
+    notes = [f"{len(updates)} updates with a volume, with {len(responses)} requests", *late[:MAX_LISTED]]
+    return Result("holds", rows, verdicts, notes)
 
 
-def _list_late_responses(update: Update) -> Iterator[Response]:
+def _describe_late_responses(update: Update) -> Iterator[str]:
     linear = int(LINEAR_TIMEOUTS.read_text()) if LINEAR_TIMEOUTS.exists() else 0
     syn_offsets = [*accumulate([0, *[1] * linear, 1, 2, 4, 8, 16, 32])]
     ready_at = update.listening_at + DETECTION_S
@@ -49,4 +51,5 @@ def _list_late_responses(update: Update) -> Iterator[Response]:
         syn_times = (response.started_at + offset for offset in syn_offsets)
         due_at = next((sent_at for sent_at in syn_times if sent_at >= ready_at), ready_at) + HANDSHAKE_S
         if response.connected_at > due_at:
-            yield response
+            started_s, connected_s = (at - update.listening_at for at in (response.started_at, response.connected_at))
+            yield f"late on {response.path}: sent {started_s:+.2f} s and connected {connected_s:+.2f} s after `listen`"
