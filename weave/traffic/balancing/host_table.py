@@ -35,6 +35,8 @@ class LoadBalancerTable:
         self._frontend_table = FrontendTable(name)
         self._pending_changes: dict[Frontend, HashSlotAssignment | None] = {}
         """The changes that wait for `nft` to load the table."""
+        self._loading_frontends: set[Frontend] = set()
+        """The new frontends in the table that `nft` is loading."""
         self._listeners = frozenset[Frontend]()
         self._has_adopted_kernel_table = False
         self._has_desired_frontends = False
@@ -59,10 +61,15 @@ class LoadBalancerTable:
             return False
         return not self.frontends or self._managed_table.loaded_table(self._name) is not None
 
+    @property
+    def loaded_vips(self) -> frozenset[IPAddress]:
+        """Return the frontend IPs for which the kernel has rules."""
+        return frozenset(frontend.address for frontend in self.frontends.keys() - self._loading_frontends)
+
     def vips_with_backend(self, addresses: Iterable[IPAddress]) -> frozenset[IPAddress]:
-        """Return the frontend IPs that are DNATed to any of these backends; empty if the table is not loaded."""
+        """Return the frontend IPs that the kernel DNATs to any of these backends; empty after a failed load."""
         packed = {address.packed for address in addresses} if self.reconciler.error is None else set()
-        return frozenset(
+        return self.loaded_vips.intersection(
             frontend.address
             for frontend, assignment in self.frontends.items()
             if any(slot[:-2] in packed for slot in {*assignment.backend_by_slot})
@@ -140,6 +147,7 @@ class LoadBalancerTable:
 
     def _on_ruleset_loaded(self) -> None:
         self._is_table_deletion_pending = False
+        self._loading_frontends = set()
         self._write_pending_changes()
 
     def _write_pending_changes(self) -> None:
@@ -160,6 +168,7 @@ class LoadBalancerTable:
             return None
         if self._needs_full_reload():
             had_frontends = bool(self.frontends)
+            self._loading_frontends |= self._pending_changes.keys() - self.frontends.keys()
             self._frontend_table.apply(self._pending_changes)
             self._pending_changes = {}
             self._is_table_deletion_pending |= had_frontends and not self.frontends

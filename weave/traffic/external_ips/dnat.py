@@ -259,6 +259,11 @@ class DnatController:
         if self._backend_tracker.former_backends:
             self.reconciler.trigger()
 
+    @property
+    def loaded_vips(self) -> frozenset[IPAddress]:
+        """Return the VIPs for which the kernel has DNAT rules."""
+        return self._dnat_table.loaded_vips
+
     def vips_with_backend(self, addresses: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs that the loaded rules DNAT to any of these addresses."""
         return self._dnat_table.vips_with_backend(addresses)

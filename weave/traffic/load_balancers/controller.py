@@ -82,8 +82,11 @@ class LoadBalancerServiceTracker:
 
     @property
     def vips_with_local_pod(self) -> frozenset[IPAddress]:
-        """Return the VIPs of the services that have a ready pod on this node."""
-        return frozenset(
+        """Return the VIPs of the services that have a ready pod on this node, and whose DNAT rules are loaded.
+
+        Without the rules, the node would route a VIP's packets back out, and send the client an ICMP redirect.
+        """
+        return self._dnat.loaded_vips.intersection(
             address
             for service in self._services.values()
             if self._node in service.nodes_with_ready_pods

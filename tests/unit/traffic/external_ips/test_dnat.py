@@ -96,6 +96,20 @@ async def test_a_failed_host_changes_only_one_set(
     assert await host.transactions() == [f"add element bridge weave_outside dead_hosts {{ {FORMER} }}\n"]
 
 
+async def test_bgp_gets_a_vip_only_after_the_kernel_has_its_dnat_rules(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    host = Host(monkeypatch)
+    await host.start(nursery)
+    host.dnat.set_pools("test", POOLS)
+    for _ in range(200):
+        await trio.sleep(0.001)
+        expected = {VIP} if any(f"{VIP} . tcp . 80" in text for text in host.kernel.log) else set()
+        assert host.dnat.loaded_vips <= expected
+        assert host.dnat.vips_with_backend([ip_address("10.32.0.1")]) <= expected
+    assert host.dnat.loaded_vips == host.dnat.vips_with_backend([ip_address("10.32.0.1")]) == {VIP}
+
+
 async def test_orphan_entries_are_converted_only_on_the_host_to_which_a_vip_moves(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:

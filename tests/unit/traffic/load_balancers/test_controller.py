@@ -46,6 +46,7 @@ class FakeVips:
         self.requests: Mapping[IPAddress, VipRequest] = {}
         self.registry = PoolRegistry()
         self.pools = self.registry.pools
+        self.loaded_vips: frozenset[IPAddress] = frozenset()
         self.replaced: frozenset[PeerName] = frozenset()
         self.notify: Callable[[], None] = lambda: None
 
@@ -123,6 +124,8 @@ async def test_the_vip_is_requested_and_the_pool_has_the_pods_of_all_nodes() -> 
     assert host.vips.requests == {VIP: VipRequest("service shop/web", backend_hosts=request.backend_hosts)}
     assert len(request.backend_hosts) == 2
     assert host.backends() == {80: ["10.32.0.5:8080", "10.32.0.6:8080", "10.40.0.1:8081"]}
+    assert not host.balancers.vips_with_local_pod, "the DNAT rules are not loaded yet"
+    host.vips.loaded_vips = frozenset({VIP})
     assert host.balancers.vips_with_local_pod == {VIP}
     await host.send({**WEB, "nodes": ["n2"]})
     assert not host.balancers.vips_with_local_pod, "no pod is ready here"
