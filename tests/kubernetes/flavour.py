@@ -46,7 +46,8 @@ class Flavour:
     def manifest(self) -> str:
         """Return what is applied."""
         if self.release:
-            return releases.manifest(self.release)
+            released = releases.manifest(self.release)
+            return with_kernel_links(released) if self in (HELM, HELM_OPERATIONS) else released
         if not self.overlay:
             return with_kernel_links((DEPLOY / "kubernetes" / "weave.yaml").read_text())
         copy = WORK / "deploy"

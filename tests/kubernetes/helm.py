@@ -25,11 +25,13 @@ MINIMAL: Mapping[str, object] = {"dns": {"stubZone": False}}
 CALLER = (sys.executable, "-I", str(Path(__file__).with_name("caller.py")))
 
 
-def apply_chart(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:
+def apply_chart(
+    cluster: Cluster, command: str, values: Mapping[str, object], *options: str, chart: str = CHART
+) -> None:
     """Run `helm install` or `helm upgrade`, with links that outlast a router's restart."""
     links = {} if "encryption" in values else kernel_link_options()
     settings = [f"--set=options.{name}={value}" for name, value in links.items()]
-    helm(cluster, command, RELEASE, CHART, *settings, *options, values=values)
+    helm(cluster, command, RELEASE, chart, *settings, *options, values=values)
 
 
 def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *options: str) -> None:

@@ -63,7 +63,7 @@ def test_an_upgrade_from_the_last_release_and_the_rollback_lose_no_connection(
     workload: Workload, tmp_path: Path
 ) -> None:
     cluster = workload.cluster
-    helm(cluster, "install", RELEASE, str(releases.chart(HELM_OPERATIONS.release, tmp_path)), *ADOPT)
+    apply_chart(cluster, "install", {}, *ADOPT, chart=str(releases.chart(HELM_OPERATIONS.release, tmp_path)))
     ready(cluster)
     with lossless_traffic(workload):
         deploy(cluster, "upgrade", {})
