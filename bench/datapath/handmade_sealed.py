@@ -4,12 +4,14 @@ Both are as `bench.testbed.handmade.build` takes them. The shape is that of our 
 endpoints in IPv6 inside, ESP in transport mode by AES-GCM with extended sequence numbers.
 """
 
+from collections.abc import Sequence
 from contextlib import closing
 from ipaddress import ip_address, ip_network
 
 from bench.testbed.handmade import VNI
 from weave.lab import kernel
 from weave.lab.names import underlay_address
+from weave.model.addresses import IPNetwork
 from weave.net.host.namespace import open_namespace, run_in_netns
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
@@ -27,19 +29,20 @@ def wireguard_address(number: int) -> str:
     return f"fd00:99::{number}"
 
 
-def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
-    """Have VXLAN travel in WireGuard."""
+def wireguard(host: str, number: int, other: int, routes: Sequence[IPNetwork] = ()) -> tuple[str, str]:
+    """Connect a host to another one by WireGuard, and route these networks of the other host into the device."""
     inner = [wireguard_address(host_number) for host_number in (number, other)]
     for words in (
         f"link add {DEVICE} type wireguard",
         f"address add {inner[0]}/64 dev {DEVICE} nodad",
         f"link set {DEVICE} up",
+        *(f"route add {network} dev {DEVICE}" for network in routes),
     ):
         kernel.run("ip", "-n", host, *words.split())
     peer = WireGuardPeer(
         _key(other).public,
         endpoint=(ip_address(str(underlay_address(other))), PORT),
-        allowed_ips=frozenset({ip_network(inner[1])}),
+        allowed_ips=frozenset({ip_network(inner[1]), *routes}),
     )
     with closing(run_in_netns(open_namespace(kernel.NETNS_DIR / host), lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
         family = read_family_id(generic.query(get_family(FAMILY), "find WireGuard"))

@@ -1,7 +1,7 @@
 """TCP pod to pod by the encrypted modes of the kernel, beside the same made by hand under the same kernel.
 
 Where this kernel lacks WireGuard or ESP it runs under user-mode Linux. Its ciphers use no SIMD and its system calls are
-slow, so only ratios are meaningful there.
+slow, so only ratios are meaningful there. With `--suite`, QEMU counts instructions instead, whatever the load is.
 """
 
 import argparse
@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from tempfile import TemporaryFile
 
-from bench.datapath import handmade_sealed
+from bench.datapath import handmade_sealed, routed
 from bench.datapath.vxlan import attach_pods, wait_for_mode
 from bench.framework.harness import CannotMeasure, need_program, need_root, run
 from bench.framework.report import NO_GOAL, Result, Row, Verdict
@@ -21,6 +21,7 @@ from bench.framework.summary import parse_verdict
 from bench.testbed import handmade
 from bench.testbed.iperf import Path, servers
 from tests.lab.members import stop_and_identify
+from tests.programs import describe_missing
 from weave.api.members import encode_members
 from weave.kube.node.files import write_file
 from weave.lab import kernel
@@ -29,7 +30,7 @@ from weave.lab.names import UNDERLAY, namespace
 from weave.net.crypt.capability import probe_kernel
 
 NAME = "kernel-modes"
-MEASURED = "TCP pod to pod by vxlan+wireguard, vxlan+ipsec ÷ the same by a hand-made VXLAN over WireGuard, in ESP"
+MEASURED = "TCP by vxlan+wireguard ÷ routed WireGuard; by vxlan+wireguard, vxlan+ipsec ÷ a hand-made VXLAN over each"
 GOAL = "≥ 0.95 each"
 
 LAB = "benchmodes"
@@ -60,21 +61,29 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=9, help="times that every side is measured")
     parser.add_argument("--seconds", type=int, default=2, help="length of one stream")
     parser.add_argument("--congestion", default="cubic", help="TCP congestion control of every side")
+    parser.add_argument("--suite", help="count instructions in QEMU, on this Debian release's kernel")
+    parser.add_argument("--counts-instructions", action="store_true", help=argparse.SUPPRESS)
 
 
 def measure(args: argparse.Namespace) -> Result:
     """Measure under this kernel, or under user-mode Linux."""
     need_root()
     need_program("iperf3", "iperf3")
+    need_program("cc", "gcc")
+    if missing := describe_missing(["dockerd", "docker"]):
+        raise CannotMeasure(missing)
     able = probe_kernel()
     missing_feature = able.wireguard or able.esp4
-    return _compare_inside(args) if missing_feature else _compare(args)
+    return _compare_inside(args) if missing_feature or args.suite else _compare(args)
 
 
 def _compare(args: argparse.Namespace) -> Result:
     """Build all networks, let the paths of each mode take turns, compare."""
     how = f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns"
     result = Result(NAME, notes=[how, f"kernel {platform.release()}"])
+    routed.compare(result, args)
+    if args.counts_instructions:
+        return result
     with temporary_lab(LAB) as lab, temporary_lab(f"{LAB}t") as trusting_lab:
         _start_members(lab)
         _start_members(trusting_lab, f"--trusted-subnets={UNDERLAY}")
@@ -126,20 +135,24 @@ def _take_turns(
 
 
 def _compare_inside(args: argparse.Namespace) -> Result:
-    """Run this bench under user-mode Linux, and return its result."""
+    """Run this bench under user-mode Linux or in QEMU, and return its result."""
     from tests.testbed.vm import machine
 
     argv = ["--json", f"--rounds={args.rounds}", f"--seconds={args.seconds}", f"--congestion={args.congestion}"]
+    guest = "under user-mode Linux, because the host's kernel lacks WireGuard or ESP"
+    if args.suite:
+        argv.append("--counts-instructions")
+        guest = "in QEMU, whose clock counts instructions"
     with TemporaryFile() as output:
-        machine.run([sys.executable, "-m", "bench", NAME, *argv], output)
+        machine.run([sys.executable, "-m", "bench", NAME, *argv], output, suite=args.suite)
         output.seek(0)
         lines = output.read().decode().splitlines()
     if "{" not in lines or "}" not in lines:
-        raise CannotMeasure(f"under user-mode Linux: {lines[-1] if lines else 'no output'}")
+        raise CannotMeasure(f"in the guest: {lines[-1] if lines else 'no output'}")
     guest_result = json.loads("\n".join(lines[lines.index("{") : lines.index("}") + 1]))
     return Result(
         NAME,
         [Row(**row) for row in guest_result["rows"]],
         [parse_verdict(verdict) for verdict in guest_result["verdicts"]],
-        [*guest_result["notes"], "under user-mode Linux, because the host's kernel lacks WireGuard or ESP"],
+        [*guest_result["notes"], guest],
     )

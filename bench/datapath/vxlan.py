@@ -23,7 +23,9 @@ from bench.testbed import handmade
 from bench.testbed.iperf import CPU_TIME_HELP, Path, servers
 from bench.testbed.round_trips import echo_servers
 from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
+from tests.lab.world import SECRET, TRUSTED
 from tests.programs import describe_missing
+from weave.api.report import MODE_VXLAN
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab
 from weave.lab.names import namespace
@@ -135,9 +137,9 @@ def measure(args: argparse.Namespace) -> Result:
 
 
 @contextmanager
-def default_installation(name: str, option: str, congestion: str) -> Iterator[Installation]:
+def default_installation(name: str, option: str, congestion: str, mode: str = MODE_VXLAN) -> Iterator[Installation]:
     """Start two hosts with Docker, and a router with this option. Every container has a policy label."""
-    with docker_hosts(name, router_options=(option,)) as hosts:
+    with docker_hosts(name, router_options=(option,), security=TRUSTED if mode == MODE_VXLAN else SECRET) as hosts:
         lab = hosts.net.lab
         for docker in hosts.docker.values():
             docker.run("network", "create", "--driver=weave", "--ipam-driver=weave", "--opt=subnet=common", NETWORK)
@@ -151,7 +153,7 @@ def default_installation(name: str, option: str, congestion: str) -> Iterator[In
                 f"{host} enforces no policy",
             )
         remote, local = Path(client, far_ip, congestion), Path(client, near_ip, congestion)
-        yield Installation(lab, remote, local, (near, far), wait_for_mode(lab, remote, "vxlan"))
+        yield Installation(lab, remote, local, (near, far), wait_for_mode(lab, remote, mode))
 
 
 def _run_container(hosts: DockerHosts, host: str, name: str) -> tuple[str, str]:

@@ -340,6 +340,7 @@ def docker_hosts(
     daemon_options: tuple[str, ...] = (),
     options_by_host: Mapping[str, tuple[str, ...]] = frozendict(),
     router_options: tuple[str, ...] = (),
+    security: tuple[str, ...] = TRUSTED,
     hosts: tuple[str, ...] = HOSTS,
 ) -> Iterator[DockerHosts]:
     """Have hosts with a daemon each; with a real name server they run systemd-resolved (see `Dockerd`)."""
@@ -364,7 +365,7 @@ def docker_hosts(
             for number, host in enumerate(hosts, 1):
                 its_place = Path(place) / host
                 its_place.mkdir()
-                net.lab.up(number, options=[*TRUSTED, *router_options, f"--docker={its_place}/docker.sock"])
+                net.lab.up(number, options=[*security, *router_options, f"--docker={its_place}/docker.sock"])
                 daemons[host] = Dockerd(
                     net.lab.name,
                     host,
