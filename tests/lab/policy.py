@@ -148,9 +148,11 @@ class Controllers:
 
 
 @contextmanager
-def controllers(name: str, hosts: int, directory: Path, *, options: Sequence[str] = ()) -> Iterator[Controllers]:
+def controllers(
+    name: str, hosts: int, directory: Path, *, options: Sequence[str] = (), security: Sequence[str] = TRUSTED
+) -> Iterator[Controllers]:
     """Have a lab with a controller on each host while the block runs; further options go to the routers."""
-    with world(name, hosts, (*TRUSTED, "--ipalloc-range=10.32.0.0/12,fd00:77::/64", *options)) as made:
+    with world(name, hosts, (*security, "--ipalloc-range=10.32.0.0/12,fd00:77::/64", *options)) as made:
         running = Controllers(made, directory)
         try:
             for number in range(1, hosts + 1):

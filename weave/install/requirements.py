@@ -4,12 +4,12 @@ docs/reference/installation.md lists the platforms. Only `check_platform` inspec
 """
 
 import os
-import re
 import struct
 from collections.abc import Iterable
 from pathlib import Path
 
 from weave.errors import EnvironmentFailure
+from weave.system.linux.kernel_version import is_older_kernel
 
 MIN_SQLITE = (3, 34, 0)
 """The minimum SQLite version of the state file."""
@@ -48,8 +48,7 @@ def check_sqlite_version(sqlite: tuple[int, ...]) -> None:
 
 def check_kernel_version(kernel: str) -> None:
     """Raise `EnvironmentFailure` if the kernel (as in `uname -r`) is too old."""
-    release = re.match(r"(\d+)\.(\d+)", kernel)
-    if release is not None and (int(release[1]), int(release[2])) < MIN_KERNEL:
+    if is_older_kernel(kernel, MIN_KERNEL):
         raise EnvironmentFailure(
             f"this host runs Linux {kernel}, and weave needs {_format_version(MIN_KERNEL)} or newer; update the kernel"
         )

@@ -52,6 +52,7 @@ class Network:
     running: Controllers
     sockets: Sockets
     addresses: dict[str, dict[int, str]]
+    vxlan: str = VXLAN
 
     @property
     def world(self) -> World:
@@ -75,7 +76,7 @@ class Network:
     def udp_flow(self, server: str, version: int = 4) -> UdpFlow:
         """Return a UDP flow from the client, with a capture on every host."""
         taps = (
-            [self.sockets.tap(["h1"], VXLAN), self.sockets.tap_bridge("h2")]
+            [self.sockets.tap(["h1"], self.vxlan), self.sockets.tap_bridge("h2")]
             if server == "far"
             else [self.sockets.tap_bridge("h1")]
         )

@@ -40,13 +40,17 @@ def encryption_filter_table(plain: Iterable[IPAddress], esp: Iterable[IPAddress]
         for version in (4, 6)
     ]
     vxlan = f"udp dport {port}"
+    # Each of WireGuard's own packets passes these chains, so the first rule ends them for most packets.
+    not_vxlan = f"meta nfproto ipv4 th dport != {port}"
+    output = [_accept_rule(not_vxlan, "not VXLAN"), *_output_rules(vxlan)]
+    inbound = [_accept_rule(f"{not_vxlan} iifname != {_DEVICE}", "not VXLAN"), *_input_rules(vxlan)]
     forward = [_drop_rule(f"iifname {_DEVICE}", "from WireGuard"), _drop_rule(f"oifname {_DEVICE}", "into WireGuard")]
     return Table(
         LINKS,
         sets,
         [
-            base_chain(LINKS, "output", _output_rules(vxlan)),
-            base_chain(LINKS, "input", _input_rules(vxlan)),
+            base_chain(LINKS, "output", output),
+            base_chain(LINKS, "input", inbound),
             base_chain(LINKS, "forward", forward),
         ],
     )

@@ -6,6 +6,8 @@ packet is allowed.
 """
 
 import errno
+import os
+import time
 from collections import Counter
 from collections.abc import Collection
 from contextlib import ExitStack, closing
@@ -14,22 +16,27 @@ import trio
 
 from weave.features.flows.cache import clsact, conntrack, state
 from weave.features.flows.cache.kernel import BpfFlowCache
-from weave.features.flows.cache.state import BridgedFlow, CachedFlow, FlowUsage, QdiscSnapshot
+from weave.features.flows.cache.state import BridgedFlow, CachedFlow, FlowUsage, QdiscSnapshot, Role
 from weave.model.addresses import ip_address
 from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.host import inspection
-from weave.net.model import Packed
+from weave.net.model import WIREGUARD_DEVICE, Packed
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.netfilter.conntrack import FiveTuple
-from weave.netlink.replies import read_route
+from weave.netlink.replies import NetworkDevice, read_route
+from weave.system.linux.kernel_version import is_older_kernel
 
 MAX_UNREPORTED = 16384
 """The maximum number of flows whose cached bytes wait for `take_byte_counts`.
 
 The bytes of further flows are not reported.
 """
+MIN_KERNEL_FOR_WIREGUARD = (5, 14)
+"""Older kernels do not track an added Ethernet header, and change a batch's segment size with its IP version."""
+COMPRESSION_DRAIN_S = 0.25
+"""The time in which the peers stop compressing, and their last compressed packets arrive: `GRANT_NS` plus an RTT."""
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENODEV, errno.EINVAL, errno.EACCES)
 
 
@@ -51,8 +58,8 @@ class FlowCacheManager:
         self._qdiscs: QdiscSnapshot | None = None
         self._nic_by_vtep: dict[Packed, int | None] = {}
         """The NIC towards each VTEP with a cached flow; None if the VXLAN device cannot be skipped."""
-        self._attached_nics: set[int] = set()
-        self._last_attachment: tuple[set[int], set[int], int] | None = None
+        self._attached_nics: dict[int, Role] = {}
+        self._last_attachment: tuple[dict[int, Role], int] | None = None
         """The attached ports and NICs, and the count of qdisc changes before they were attached."""
         self._unreported_bytes = Counter[FiveTuple]()
         self._admissions_since_sweep = 0
@@ -70,7 +77,10 @@ class FlowCacheManager:
     def close(self) -> None:
         """Remove all flows from the cache, and unload the eBPF programs. Blocks."""
         with self._exit_stack:
+            is_draining = bool(self.cached_flows) and Role.WIREGUARD in self._attached_nics.values()
             self._evict_flows(list(self.cached_flows))
+            if is_draining:
+                time.sleep(COMPRESSION_DRAIN_S)
 
     async def wait_for_candidate_flow(self) -> None:
         """Wait until the eBPF programs have proposed a busy flow for caching."""
@@ -91,12 +101,13 @@ class FlowCacheManager:
         attached_ports -= qdiscs.devices_with_qdisc
         # Each change of a clsact qdisc drops the NIC's queued packets, also those of other programs. So it stays.
         if not busy and self._bpf_cache.has_tcx:
-            self._attached_nics = set()
-        attachment = attached_ports, set(self._attached_nics), qdiscs.qdisc_change_count
+            self._attached_nics = {}
+        roles = self._attached_nics | dict.fromkeys(sorted(attached_ports), Role.PORT)
+        attachment = roles, qdiscs.qdisc_change_count
         if attachment != self._last_attachment:
             self._last_attachment = None
-            self._bpf_cache.set_vxlan_device(ports.vxlan_ifindex_by_ip_version.get(4, 0), self._vxlan_port)
-            await trio.to_thread.run_sync(self._bpf_cache.set_attached_devices, attached_ports, self._attached_nics)
+            self._bpf_cache.set_vxlan_devices(ports.vxlan_ifindex_by_ip_version, self._vxlan_port)
+            await trio.to_thread.run_sync(self._bpf_cache.set_attached_devices, roles)
             self._last_attachment = attachment
 
     def _sweep_flows(self, ports: BridgeForwardingView) -> None:
@@ -124,11 +135,11 @@ class FlowCacheManager:
             self._admissions_since_sweep += 1
             nic = None if target.vtep is None else self._find_nic_for_vtep(target.vtep)
             conntrack.set_tcp_liberal(self._conntrack_netlink, [flow])
-            if nic is None or nic in qdiscs.devices_with_ingress_qdisc:
+            if target.vtep is None or nic is None or nic in qdiscs.devices_with_ingress_qdisc:
                 self._bpf_cache.add_flow(key, target._replace(vtep=None), qdiscs.qdisc_change_count)
             else:
                 self._bpf_cache.add_flow(key, target, qdiscs.qdisc_change_count)
-                self._attached_nics.add(nic)
+                self._attached_nics[nic] = Role.NIC if len(target.vtep) == 4 else Role.WIREGUARD
             self.cached_flows[key] = CachedFlow(flow, target, qdiscs.qdisc_change_count)
 
     def _evict_flows(self, keys: Collection[bytes]) -> None:
@@ -151,11 +162,12 @@ class FlowCacheManager:
         changes = self._bpf_cache.read_qdisc_change_count()
         if self._qdiscs is None or self._qdiscs.qdisc_change_count != changes:
             self._qdiscs = QdiscSnapshot.from_dump(changes, clsact.list_foreign_qdiscs(self._rtnetlink))
-            self._attached_nics -= self._qdiscs.devices_with_ingress_qdisc
+            for device in self._qdiscs.devices_with_ingress_qdisc:
+                self._attached_nics.pop(device, None)
         return self._qdiscs
 
     def _find_nic_for_vtep(self, vtep: Packed) -> int | None:
-        """Return the Ethernet device of the route to a VTEP; None if there is no such route."""
+        """Return the device of the route to a VTEP; None if there is no route, or the programs do not support it."""
         if vtep not in self._nic_by_vtep:
             try:
                 route = read_route(self._rtnetlink.query(messages.get_route(ip_address(vtep)), "look up a route"))
@@ -164,5 +176,12 @@ class FlowCacheManager:
                 if exc.code not in _NO_ROUTE:
                     raise
                 link = None
-            self._nic_by_vtep[vtep] = link.index if link is not None and link.mac and not link.is_loopback else None
+            self._nic_by_vtep[vtep] = link.index if link is not None and _is_supported(link, vtep) else None
         return self._nic_by_vtep[vtep]
+
+
+def _is_supported(link: NetworkDevice, vtep: Packed) -> bool:
+    """Return whether the programs can write the headers of a device: IPv4 on Ethernet, or IPv6 in WireGuard."""
+    if len(vtep) == 4:
+        return bool(link.mac) and not link.is_loopback
+    return link.name == WIREGUARD_DEVICE and not is_older_kernel(os.uname().release, MIN_KERNEL_FOR_WIREGUARD)

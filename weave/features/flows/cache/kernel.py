@@ -15,14 +15,14 @@ import json
 import os
 import socket
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
 from weave.errors import EnvironmentFailure
 from weave.features.flows.cache import clsact, state
-from weave.features.flows.cache.state import FlowUsage, ForwardTarget
+from weave.features.flows.cache.state import FlowUsage, ForwardTarget, Role
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen
@@ -43,8 +43,9 @@ _MAPS = {
     "changes": (MapType.ARRAY, 4, state.CHANGES.size, 1),
     "tunnel": (MapType.ARRAY, 4, state.TUNNEL.size, 1),
     "acks": (MapType.ARRAY, 4, 4, state.ACK_SLOTS),
+    "grants": (MapType.LRU_HASH, 16, 8, state.MAX_FLOWS),
 }
-_TC_PROGRAMS = ("port_ingress", "port_egress", "nic_ingress", "nic_egress")
+_TC_PROGRAMS = tuple(f"{role}_{hook}" for role in Role for hook in ("ingress", "egress"))
 _PROGRAMS = {
     **dict.fromkeys(_TC_PROGRAMS, ProgramType.TC),
     **dict.fromkeys(("invalidate", "qdisc_changed"), ProgramType.SOCKET_FILTER),
@@ -59,6 +60,7 @@ _SUBSCRIPTIONS = (
         nl.NETLINK_ROUTE,
         (nl.RTNLGRP_LINK, nl.RTNLGRP_NEIGH, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV4_RULE),
     ),
+    ("invalidate", nl.NETLINK_ROUTE, (nl.RTNLGRP_IPV6_IFADDR, nl.RTNLGRP_IPV6_ROUTE, nl.RTNLGRP_IPV6_RULE)),
     ("invalidate", nl.NETLINK_XFRM, (XFRMNLGRP_SA, XFRMNLGRP_POLICY)),
     ("qdisc_changed", nl.NETLINK_ROUTE, (RTNLGRP_TC,)),
 )
@@ -105,17 +107,16 @@ class BpfFlowCache:
     def close(self) -> None:
         """Detach the eBPF programs, then release the cache's other kernel objects. Blocks."""
         with self._exit_stack:
-            self.set_attached_devices((), ())
+            self.set_attached_devices({})
 
-    def set_attached_devices(self, ports: Collection[int], nics: Collection[int]) -> None:
-        """Attach the eBPF programs to these bridge ports and NICs, and detach them from all other devices. Blocks."""
-        roles = dict.fromkeys(sorted(nics), "nic") | dict.fromkeys(sorted(ports), "port")
+    def set_attached_devices(self, roles: Mapping[int, Role]) -> None:
+        """Attach the eBPF programs of each role to these devices, and detach them from all other devices. Blocks."""
         if self.has_tcx:
             self._set_tcx_links(roles)
         else:
             self._set_clsact_filters(roles)
 
-    def _set_tcx_links(self, roles: Mapping[int, str]) -> None:
+    def _set_tcx_links(self, roles: Mapping[int, Role]) -> None:
         desired = {(device, f"{role}_{hook.name.lower()}"): hook for device, role in roles.items() for hook in TcxHook}
         for key in self._tcx_link_fds.keys() - desired.keys():
             os.close(self._tcx_link_fds.pop(key))
@@ -127,7 +128,7 @@ class BpfFlowCache:
                     if exc.errno != errno.ENODEV:  # the container has just been removed
                         raise
 
-    def _set_clsact_filters(self, roles: Mapping[int, str]) -> None:
+    def _set_clsact_filters(self, roles: Mapping[int, Role]) -> None:
         """Write the filters of all desired devices again, because another program may have deleted them."""
         for device in self._clsact_devices - roles.keys():
             clsact.detach_filters(self._rtnetlink, device)
@@ -136,9 +137,10 @@ class BpfFlowCache:
             programs = {hook: self._programs[f"{role}_{hook.name.lower()}"] for hook in ClsactHook}
             clsact.attach_filters(self._rtnetlink, device, programs)
 
-    def set_vxlan_device(self, index: int, udp_port: int) -> None:
-        """Set the ifindex and the UDP port of the VXLAN device for IPv4 underlays."""
-        self._maps["tunnel"].put(_FIRST, state.TUNNEL.pack(index, udp_port.to_bytes(2)))
+    def set_vxlan_devices(self, ifindex_by_ip_version: Mapping[int, int], udp_port: int) -> None:
+        """Set the ifindexes and the UDP port of the VXLAN devices."""
+        indexes = (ifindex_by_ip_version.get(version, 0) for version in (4, 6))
+        self._maps["tunnel"].put(_FIRST, state.TUNNEL.pack(*indexes, udp_port.to_bytes(2)))
 
     @property
     def candidate_flows_fd(self) -> int:

@@ -7,6 +7,8 @@
 //   NIC --> `nic_ingress` --> IP stack, VXLAN device --> `port_ingress` --> bridge, ...
 //                 `--> a cached frame goes directly to the container
 //
+// On an encrypted link, the WireGuard device replaces the NIC, with `wireguard_egress` and `wireguard_ingress`.
+//
 // The programs contain no policy and drop no valid frame. A frame that takes the normal path leaves a `trace` at
 // ingress. If the frame reaches egress unchanged, the trace becomes a `verdict`, valid until the `epoch` ends.
 // A frame that is dropped, translated, marked or redirected produces no verdict. A cached frame leaves no trace,
@@ -14,6 +16,15 @@
 //
 // On the normal path, a frame waits in two queues: one in the VXLAN device, and one in the container's veth pair. A
 // cached frame skips these queues only if it cannot overtake another frame (`is_next_in_order`).
+//
+// The WireGuard device encrypts a TCP batch (a GSO frame) in one pass, but the kernel would segment a batch in VXLAN
+// before the device. So a cached batch crosses WireGuard as plain TCP, with the VXLAN headers in an IPv6 option:
+//
+//   VXLAN        IPv6 | UDP | VXLAN | Ethernet | IPv4 | TCP
+//   compressed   IPv6 | destination options: `compressed_headers` | TCP
+//
+// The receiver needs no state. It restores the VXLAN packet and passes it to the IP stack, so all its rules apply.
+// A host compresses only while the other host's packets show that its programs run (`ACCEPTS_COMPRESSION`).
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -31,12 +42,16 @@
 
 #define EPOCH_NS 980000000ULL     // one second, minus two ticks of the coarse clock
 #define SETTLE_NS 2000000ULL      // the kernel announces the deletion of a route or FDB entry before it deletes it
-#define SAMPLE_RATE 8                // one in so many frames of an unknown flow is traced
+#define GRANT_NS 50000000ULL      // how long a peer's ACCEPTS_COMPRESSION is valid, and a flow stays compressed
+#define SAMPLE_RATE 8             // one in so many frames of an unknown flow is traced
 #define BUSY_SAMPLES 8            // a flow with so many samples within EPOCH_NS is proposed to the router
 #define NEXT (-1)                 // TCX_NEXT, TC_ACT_UNSPEC: the frame takes the normal path
 #define DROP 2                    // TCX_DROP, TC_ACT_SHOT
 #define DNS_PORT 53
+#define IP_DF 0x4000
 #define ACK_SLOT_BITS 14          // the map `acks` has 16 times as many slots as `flows`
+#define ACCEPTS_COMPRESSION 0x77  // the last byte of the IPv6 flow label, which the VXLAN device leaves at 0
+#define COMPRESSED_OPTION 0x5e    // experimental (RFC 4727); an IP stack discards the packet
 #define DECAP_L3_IPV6 (1ULL << 8)  // flags of bpf_skb_adjust_room that older headers lack
 #define DECAP_L4_UDP (1ULL << 10)
 
@@ -49,6 +64,8 @@ static __u32 (*random_u32)(void) = (void *)BPF_FUNC_get_prandom_u32;
 static long (*redirect)(__u32, __u64) = (void *)BPF_FUNC_redirect;
 static long (*redirect_peer)(__u32, __u64) = (void *)BPF_FUNC_redirect_peer;
 static long (*change_type)(void *, __u32) = (void *)BPF_FUNC_skb_change_type;
+static long (*change_proto)(void *, __u16, __u64) = (void *)BPF_FUNC_skb_change_proto;
+static long (*change_head)(void *, __u32, __u64) = (void *)BPF_FUNC_skb_change_head;
 static long (*pull_data)(void *, __u32) = (void *)BPF_FUNC_skb_pull_data;
 static long (*adjust_room)(void *, __s32, __u32, __u64) = (void *)BPF_FUNC_skb_adjust_room;
 static long (*load_bytes)(void *, __u32, void *, __u32) = (void *)BPF_FUNC_skb_load_bytes;
@@ -73,16 +90,30 @@ struct parsed_frame {
     __u32 seq, end_seq, ack;  // of TCP, in host byte order
 };
 
-// The headers in front of a frame in VXLAN over IPv4, and the NIC that carries the packet.
+// The headers in front of a frame in VXLAN, and the device that carries the packet.
 struct outer_headers {
     __u32 nic_ifindex;
-    __u16 padding;
-    struct ethhdr eth;
-    struct iphdr ip;
+    __u32 is_wireguard;
+    union {
+        struct { __u16 padding[3]; struct ethhdr eth; struct iphdr ip; };  // on a NIC
+        struct ipv6hdr ip6;                                                // in WireGuard
+    };
     struct udphdr udp;
     __u32 vxlan[2];
 } __attribute__((aligned(8)));
 #define OUTER_BYTES 50
+#define WIREGUARD_OUTER_BYTES 56
+
+// The headers that `compress` moves into one IPv6 option. All segments of a batch get a copy, so the lengths are 0.
+struct compressed_headers {
+    __u8 next_header, length, option_type, option_length;
+    __u16 udp_source, padding;
+    __u32 vxlan[2];
+    __u16 macs[6];
+    struct iphdr ip;
+};
+struct compressed_packet { struct ipv6hdr ip6; struct compressed_headers headers; };
+_Static_assert(sizeof(struct compressed_headers) == 48, "a multiple of 8, and no longer than the headers of VXLAN");
 
 // The normal path forwarded a frame in `epoch`. Larger frames are not covered, because they may exceed an MTU.
 struct verdict {
@@ -94,11 +125,12 @@ struct verdict {
 struct cache_entry {
     __u32 port;  // the ifindex of the egress port
     __u32 is_to_tunnel;
-    __u32 vtep;  // the IPv4 address of the other host; 0 if the VXLAN device must not be skipped
-    __u32 qdisc_changes;
+    __u32 vtep[4];  // the other host's IPv4 address, or its address in WireGuard; 0 if the VXLAN device is not skipped
+    __u32 qdisc_changes, padding;
     __u64 packets, bytes;
     __u32 is_closed;
     __u32 next_seq;  // the end of the last TCP segment that skipped the queues
+    __u64 compressed_until_ns;
     struct verdict bridge_verdict, tunnel_verdict;
     struct outer_headers outer;
 };
@@ -117,13 +149,13 @@ struct trace {
 struct flow_samples { __u64 first_sample_ns, samples; };
 struct proposal { struct flow_key flow; __u64 port; };
 struct change_counters { __u64 invalidations, qdisc_changes, no_traces_until_ns, own_netlink_port; };
-struct vxlan_device { __u32 ifindex; __u16 udp_port, padding; };
+struct vxlan_device { __u32 ifindex4, ifindex6; __u16 udp_port, padding; };
 
-_Static_assert(sizeof(struct flow_key) == 56 && sizeof(struct cache_entry) == 128 && sizeof(struct trace) == 128,
+_Static_assert(sizeof(struct flow_key) == 56 && sizeof(struct cache_entry) == 160 && sizeof(struct trace) == 136,
                "see state.py");
 
 // The loader replaces these symbols with maps.
-extern char flows, candidates, proposals, traces, changes, tunnel, acks, lease;
+extern char flows, candidates, proposals, traces, changes, tunnel, acks, grants, lease;
 
 INLINE void *lookup_index(void *array, __u32 index) { return map_lookup(array, &index); }
 
@@ -170,13 +202,19 @@ INLINE void copy_halfwords(void *to, const void *from, int bytes) {
     for (int i = 0; i < bytes / 2; i++) ((__u16 *)to)[i] = ((const __u16 *)from)[i];
 }
 
-// Return 0 for a header with a correct checksum.
-INLINE __u16 ipv4_checksum(const struct iphdr *ip) {
-    __u32 sum = 0;
+// Add halfwords to `sum` in ones' complement.
+INLINE __u16 add_halfwords(__u32 sum, const void *data, int bytes) {
 #pragma unroll
-    for (int i = 0; i < 10; i++) sum += ((const __u16 *)ip)[i];
+    for (int i = 0; i < bytes / 2; i++) sum += ((const __u16 *)data)[i];
     sum = (sum & 0xffff) + (sum >> 16);
-    return ~(sum + (sum >> 16));
+    return sum + (sum >> 16);
+}
+
+// Return 0 for a header with a correct checksum.
+INLINE __u16 ipv4_checksum(const struct iphdr *ip) { return ~add_halfwords(0, ip, sizeof *ip); }
+
+INLINE int are_ipv6_equal(const __u32 *left, const __u32 *right) {
+    return left[0] == right[0] && left[1] == right[1] && left[2] == right[2] && left[3] == right[3];
 }
 
 // Return whether an IPv4 packet of `length` bytes is complete, has no options, and is not a fragment.
@@ -239,10 +277,44 @@ INLINE int parse_outer_headers(struct __sk_buff *skb, struct vxlan_device *vxlan
         || eth->h_proto != BSWAP16(ETH_P_IP) || ip->protocol != IPPROTO_UDP || !is_plain_ipv4(ip, skb->len - ETH_HLEN)
         || BSWAP16(udp->len) != skb->len - ETH_HLEN - sizeof *ip)
         return 0;
-    outer->nic_ifindex = skb->ifindex, outer->padding = 0;
+    *outer = (struct outer_headers){.nic_ifindex = skb->ifindex};
     copy_halfwords(&outer->eth, eth, OUTER_BYTES);
     outer->ip.tot_len = outer->ip.id = outer->ip.check = outer->udp.len = 0;
     return 1;
+}
+
+// The same on the WireGuard device. WireGuard authenticates each packet, so the UDP checksum is ignored.
+INLINE int parse_wireguard_headers(struct __sk_buff *skb, struct vxlan_device *vxlan, struct outer_headers *outer) {
+    struct ipv6hdr *ip6 = (void *)(long)skb->data;
+    struct udphdr *udp = (void *)(ip6 + 1);
+    __u32 length = skb->len - sizeof *ip6;
+    if ((void *)ip6 + WIREGUARD_OUTER_BYTES > (void *)(long)skb->data_end || ip6->version != 6
+        || ip6->nexthdr != IPPROTO_UDP || udp->dest != vxlan->udp_port || BSWAP16(ip6->payload_len) != length
+        || BSWAP16(udp->len) != length)
+        return 0;
+    outer->nic_ifindex = skb->ifindex, outer->is_wireguard = 1;
+    copy_halfwords(&outer->ip6, ip6, WIREGUARD_OUTER_BYTES);
+    outer->ip6.payload_len = outer->udp.len = outer->udp.check = outer->ip6.flow_lbl[2] = 0;
+    return 1;
+}
+
+// Make the headers of a packet readable, because some drivers leave the inner headers in a page.
+INLINE void pull_headers(struct __sk_buff *skb, __u32 outer_bytes) {
+    __u32 headers = outer_bytes + ETH_HLEN + sizeof(struct ipv6hdr) + sizeof(struct tcphdr);
+    if (headers > skb->len) headers = skb->len;
+    if (skb->data_end - skb->data < headers) pull_data(skb, headers);
+}
+
+INLINE void write_ethernet_header(struct ethhdr *eth, struct flow_key *flow) {
+    copy_halfwords(eth, flow->macs, sizeof flow->macs);
+    eth->h_proto = flow->version == 4 ? BSWAP16(ETH_P_IP) : BSWAP16(ETH_P_IPV6);
+}
+
+// Insert room for VXLAN headers in front of the IP header, and mark a GSO frame as a tunnel packet.
+INLINE long add_tunnel_room(struct __sk_buff *skb, __u32 bytes, __u64 flags) {
+    return adjust_room(skb, bytes, BPF_ADJ_ROOM_MAC,
+                       flags | BPF_F_ADJ_ROOM_FIXED_GSO | BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH
+                           | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN));
 }
 
 // With ESP offload, a packet is in plaintext at the NIC's hooks although it is encrypted on the wire.
@@ -308,12 +380,8 @@ INLINE int encapsulate(struct __sk_buff *skb, struct cache_entry *entry, struct 
     head.outer.ip.tot_len = BSWAP16(length), head.outer.udp.len = BSWAP16(length - sizeof(struct iphdr));
     head.outer.ip.id = random_u32();  // routers may fragment the packet
     head.outer.ip.check = ipv4_checksum(&head.outer.ip);
-    copy_halfwords(&head.inner, flow->macs, sizeof flow->macs);
-    head.inner.h_proto = flow->version == 4 ? BSWAP16(ETH_P_IP) : BSWAP16(ETH_P_IPV6);
-    if (length > 0xffff
-        || adjust_room(skb, OUTER_BYTES, BPF_ADJ_ROOM_MAC,
-                       BPF_F_ADJ_ROOM_FIXED_GSO | BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP
-                           | BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN)))
+    write_ethernet_header(&head.inner, flow);
+    if (length > 0xffff || add_tunnel_room(skb, OUTER_BYTES, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4))
         return redirect(entry->port, 0);
     if (store_bytes(skb, 0, &head.outer.eth, OUTER_BYTES + ETH_HLEN, 0)) return DROP;  // out of memory
     return redirect(head.outer.nic_ifindex, 0);
@@ -322,8 +390,7 @@ INLINE int encapsulate(struct __sk_buff *skb, struct cache_entry *entry, struct 
 INLINE int decapsulate(struct __sk_buff *skb, struct cache_entry *entry, struct parsed_frame *frame) {
     __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | (frame->flow.version == 6 ? DECAP_L3_IPV6 : 0);
     struct ethhdr inner __attribute__((aligned(2)));
-    copy_halfwords(&inner, frame->flow.macs, sizeof frame->flow.macs);
-    inner.h_proto = frame->flow.version == 4 ? BSWAP16(ETH_P_IP) : BSWAP16(ETH_P_IPV6);
+    write_ethernet_header(&inner, &frame->flow);
     // A kernel without DECAP_L4_UDP would leave a GSO frame marked as a tunnel packet, and later segment it wrongly.
     // There, `port_ingress` forwards the GSO frames.
     if (adjust_room(skb, -OUTER_BYTES, BPF_ADJ_ROOM_MAC, flags | DECAP_L4_UDP)
@@ -332,6 +399,106 @@ INLINE int decapsulate(struct __sk_buff *skb, struct cache_entry *entry, struct 
     if (store_bytes(skb, 0, &inner, sizeof inner, 0)) return DROP;  // out of memory
     count_packet(entry, skb->len);
     return deliver_to_container(entry, frame);
+}
+
+INLINE int encapsulate_for_wireguard(struct __sk_buff *skb, struct cache_entry *entry, struct flow_key *flow) {
+    struct { struct outer_headers outer; struct ethhdr inner; } head = {.outer = entry->outer};
+    __u32 added = WIREGUARD_OUTER_BYTES + ETH_HLEN, length = skb->len + WIREGUARD_OUTER_BYTES - sizeof(struct ipv6hdr);
+    head.outer.ip6.payload_len = head.outer.udp.len = BSWAP16(length);
+    head.outer.ip6.flow_lbl[2] = ACCEPTS_COMPRESSION;
+    write_ethernet_header(&head.inner, flow);
+    if (length > 0xffff || add_tunnel_room(skb, added, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6)) return redirect(entry->port, 0);
+    if (store_bytes(skb, ETH_HLEN, &head.outer.ip6, added, 0)) return DROP;  // out of memory
+    return redirect(head.outer.nic_ifindex, 0);
+}
+
+INLINE int decapsulate_from_wireguard(struct __sk_buff *skb, struct cache_entry *entry, struct parsed_frame *frame) {
+    __s32 removed = WIREGUARD_OUTER_BYTES + ETH_HLEN;
+    struct ethhdr inner __attribute__((aligned(2)));
+    write_ethernet_header(&inner, &frame->flow);
+    if (frame->flow.version == 4) {
+        if (change_proto(skb, BSWAP16(ETH_P_IP), 0)) return DROP;  // each step fails only without memory
+        removed -= sizeof(struct ipv6hdr) - sizeof(struct iphdr);
+    }
+    if (adjust_room(skb, -removed, BPF_ADJ_ROOM_MAC, BPF_F_ADJ_ROOM_NO_CSUM_RESET) || change_head(skb, ETH_HLEN, 0)
+        || store_bytes(skb, 0, &inner, sizeof inner, 0))
+        return DROP;
+    count_packet(entry, skb->len);
+    return deliver_to_container(entry, frame);
+}
+
+// Return whether to compress a frame. The small frames between batches are compressed too, because the receiver's GRO
+// could reorder the two formats. A segment's IP ID is lost, so the packet must forbid fragmentation.
+INLINE int should_compress(struct __sk_buff *skb, struct cache_entry *entry, struct parsed_frame *frame) {
+    struct iphdr *ip = (void *)(long)skb->data + ETH_HLEN;
+    if (frame->flow.version != 4 || frame->flow.protocol != IPPROTO_TCP
+        || (void *)(ip + 1) > (void *)(long)skb->data_end || !(ip->frag_off & BSWAP16(IP_DF))
+        || skb->len + sizeof(struct compressed_packet) > 0xffff)
+        return 0;
+    if (frame->is_gso) {
+        __u64 *granted_until_ns = map_lookup(&grants, entry->vtep);
+        entry->compressed_until_ns = granted_until_ns ? *granted_until_ns : 0;
+    }
+    return coarse_ns() < entry->compressed_until_ns;
+}
+
+// The TCP header stays as it is, so the checksum of each segment is that of the IPv4 packet.
+INLINE int compress(struct __sk_buff *skb, struct cache_entry *entry, struct flow_key *flow) {
+    struct compressed_packet head __attribute__((aligned(8))) = {
+        .ip6 = entry->outer.ip6,
+        .headers = {IPPROTO_TCP, sizeof head.headers / 8 - 1, COMPRESSED_OPTION, sizeof head.headers - 4,
+                    entry->outer.udp.source, 0, {entry->outer.vxlan[0], entry->outer.vxlan[1]}},
+    };
+    __u32 nic_ifindex = entry->outer.nic_ifindex;
+    head.ip6.nexthdr = IPPROTO_DSTOPTS, head.ip6.flow_lbl[2] = ACCEPTS_COMPRESSION;
+    head.ip6.payload_len = BSWAP16(skb->len - ETH_HLEN - sizeof head.headers.ip + sizeof head.headers);
+    copy_halfwords(head.headers.macs, flow->macs, sizeof flow->macs);
+    if (load_bytes(skb, ETH_HLEN, &head.headers.ip, sizeof head.headers.ip)
+        || change_proto(skb, BSWAP16(ETH_P_IPV6), 0))
+        return redirect(entry->port, 0);
+    head.headers.ip.tot_len = head.headers.ip.id = head.headers.ip.check = 0;
+    if (adjust_room(skb, sizeof head.headers, BPF_ADJ_ROOM_NET, BPF_F_ADJ_ROOM_FIXED_GSO)
+        || store_bytes(skb, ETH_HLEN, &head, sizeof head, 0))
+        return DROP;  // out of memory
+    return redirect(nic_ifindex, 0);
+}
+
+// Turn a compressed packet, which GRO may have merged from many segments, into VXLAN.
+INLINE int decompress(struct __sk_buff *skb, struct vxlan_device *vxlan) {
+    struct compressed_packet head __attribute__((aligned(8)));
+    if (load_bytes(skb, 0, &head, sizeof head) || head.headers.next_header != IPPROTO_TCP
+        || head.headers.length != sizeof head.headers / 8 - 1 || head.headers.option_type != COMPRESSED_OPTION)
+        return NEXT;
+    struct iphdr *ip = &head.headers.ip;
+    __u32 tcp_bytes = skb->len - sizeof head, added = WIREGUARD_OUTER_BYTES + ETH_HLEN;
+    __u32 length = added + sizeof *ip + tcp_bytes - sizeof head.ip6;
+    struct { struct outer_headers outer; struct ethhdr inner; } restored = {
+        .outer = {.ip6 = head.ip6, .udp = {head.headers.udp_source, vxlan->udp_port, BSWAP16(length)},
+                  .vxlan = {head.headers.vxlan[0], head.headers.vxlan[1]}},
+        .inner.h_proto = BSWAP16(ETH_P_IP),
+    };
+    restored.outer.ip6.nexthdr = IPPROTO_UDP, restored.outer.ip6.payload_len = BSWAP16(length);
+    copy_halfwords(&restored.inner, head.headers.macs, sizeof head.headers.macs);
+    ip->tot_len = BSWAP16(sizeof *ip + tcp_bytes);
+    ip->check = ipv4_checksum(ip);
+    // GRO has replaced the TCP checksum with the sum of the IPv6 pseudo-header, from which a NIC would continue.
+    __u16 pseudo_sum = add_halfwords(BSWAP16(IPPROTO_TCP) + BSWAP16(tcp_bytes), &ip->saddr, 2 * sizeof ip->saddr);
+    __u32 check_offset = sizeof head + __builtin_offsetof(struct tcphdr, check);
+    if (length > 0xffff || (skb->gso_size && store_bytes(skb, check_offset, &pseudo_sum, 2, 0))
+        || change_proto(skb, BSWAP16(ETH_P_IP), 0)
+        || adjust_room(skb, -(__s32)sizeof head.headers, BPF_ADJ_ROOM_NET,
+                       BPF_F_ADJ_ROOM_FIXED_GSO | BPF_F_ADJ_ROOM_NO_CSUM_RESET)
+        || add_tunnel_room(skb, added, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6 | BPF_F_ADJ_ROOM_NO_CSUM_RESET)
+        || store_bytes(skb, 0, &restored.outer.ip6, added, 0) || store_bytes(skb, added, ip, sizeof *ip, 0))
+        return DROP;
+    return NEXT;
+}
+
+// Record that a peer accepts compressed packets. WireGuard has verified the peer's address.
+INLINE void record_grant(struct in6_addr peer) {
+    __u64 until_ns = coarse_ns() + GRANT_NS, *recorded = map_lookup(&grants, &peer);
+    if (!recorded) map_update(&grants, &peer, &until_ns, BPF_ANY);
+    else if (*recorded != until_ns) *recorded = until_ns;
 }
 
 // Count a sample of a flow without an entry. A busy flow is proposed at most once per EPOCH_NS.
@@ -374,8 +541,11 @@ PROGRAM(port_ingress) {
         return NEXT;
     }
     count_packet(entry, skb->len);
-    if (entry->is_to_tunnel && verdict_covers(&entry->tunnel_verdict, &frame, epoch))
-        return encapsulate(skb, entry, &frame.flow);
+    if (entry->is_to_tunnel && verdict_covers(&entry->tunnel_verdict, &frame, epoch)) {
+        if (!entry->outer.is_wireguard) return encapsulate(skb, entry, &frame.flow);
+        if (should_compress(skb, entry, &frame)) return compress(skb, entry, &frame.flow);
+        return encapsulate_for_wireguard(skb, entry, &frame.flow);
+    }
     if (entry->is_to_tunnel || !can_skip_queues(skb, entry, &frame)) return redirect(entry->port, 0);
     change_type(skb, PACKET_HOST);
     return deliver_to_container(entry, &frame);
@@ -399,11 +569,12 @@ PROGRAM(port_egress) {
     if (!counters || !sent || entry->port != skb->ifindex || entry->qdisc_changes != (__u32)counters->qdisc_changes)
         return NEXT;
     record_verdict(&entry->bridge_verdict, &frame, trace->epoch);
-    if (entry->is_to_tunnel && entry->vtep) tag_packet(skb, sent, &frame.flow, trace->epoch);
+    if (entry->is_to_tunnel && entry->vtep[0]) tag_packet(skb, sent, &frame.flow, trace->epoch);
     return NEXT;
 }
 
-PROGRAM(nic_egress) {
+// Record the outer headers of a packet that `port_egress` has tagged.
+INLINE int end_sending_trace(struct __sk_buff *skb, int is_wireguard) {
     if (!skb->tc_index || skb->ingress_ifindex) return NEXT;
     struct trace *sent = lookup_index(&traces, SENDING);
     struct vxlan_device *vxlan = lookup_index(&tunnel, 0);
@@ -411,40 +582,71 @@ PROGRAM(nic_egress) {
     struct parsed_frame frame = {};
     if (!sent || !vxlan || !sent->is_active || sent->tag != skb->tc_index) return NEXT;
     // The priority selects the traffic class. If the host's firewall sets it, the flow must pass the IP stack.
-    if (skb->priority != sent->priority || !parse_outer_headers(skb, vxlan, &outer)
-        || !parse_frame(skb, OUTER_BYTES, sent->flow.port, &frame)
+    if (skb->priority != sent->priority
+        || !(is_wireguard ? parse_wireguard_headers(skb, vxlan, &outer) : parse_outer_headers(skb, vxlan, &outer))
+        || !parse_frame(skb, is_wireguard ? WIREGUARD_OUTER_BYTES : OUTER_BYTES, sent->flow.port, &frame)
         || !are_bytes_equal(&sent->flow, &frame.flow, sizeof frame.flow))
         return NEXT;
     struct cache_entry *entry = map_lookup(&flows, &frame.flow);
-    if (entry && entry->vtep == outer.ip.daddr && !has_ipsec(skb)) record_outer_headers(sent, entry, &frame, &outer);
+    if (!entry || has_ipsec(skb)) return NEXT;
+    if (is_wireguard ? are_ipv6_equal(entry->vtep, outer.ip6.daddr.in6_u.u6_addr32) : entry->vtep[0] == outer.ip.daddr)
+        record_outer_headers(sent, entry, &frame, &outer);
     return NEXT;
 }
 
-PROGRAM(nic_ingress) {
-    struct vxlan_device *vxlan = lookup_index(&tunnel, 0);
+// Return whether a received frame may go directly to the container. If its outer headers lack a verdict, start a trace.
+INLINE int may_decapsulate(struct __sk_buff *skb, struct cache_entry *entry, struct parsed_frame *frame,
+                           struct outer_headers *outer) {
     struct change_counters *counters = lookup_index(&changes, 0);
-    struct outer_headers outer;
-    struct parsed_frame frame = {};
-    if (!vxlan || !counters || skb->pkt_type != PACKET_HOST || !parse_outer_headers(skb, vxlan, &outer)) return NEXT;
-    __u32 headers = OUTER_BYTES + ETH_HLEN + sizeof(struct ipv6hdr) + sizeof(struct tcphdr);
-    if (headers > skb->len) headers = skb->len;
-    if (skb->data_end - skb->data < headers) pull_data(skb, headers);  // some drivers leave inner headers in a page
-    if (!parse_frame(skb, OUTER_BYTES, vxlan->ifindex, &frame) || frame.is_control
-        || frame.flow.protocol != IPPROTO_TCP)
-        return NEXT;
-    struct cache_entry *entry = map_lookup(&flows, &frame.flow);
-    if (!entry || entry->is_closed || entry->vtep != outer.ip.saddr || has_ipsec(skb)) return NEXT;
+    if (!counters || entry->is_closed || has_ipsec(skb)) return 0;
     __u64 epoch = read_epoch(counters);
-    if (verdict_covers(&entry->tunnel_verdict, &frame, epoch) && are_bytes_equal(&entry->outer, &outer, sizeof outer)) {
-        if (!verdict_covers(&entry->bridge_verdict, &frame, epoch) || !can_skip_queues(skb, entry, &frame)) return NEXT;
-        return decapsulate(skb, entry, &frame);
-    }
+    if (verdict_covers(&entry->tunnel_verdict, frame, epoch) && are_bytes_equal(&entry->outer, outer, sizeof *outer))
+        return verdict_covers(&entry->bridge_verdict, frame, epoch) && can_skip_queues(skb, entry, frame);
     struct trace *received = lookup_index(&traces, RECEIVING);
     if (received && may_start_trace(counters)) {
-        received->outer = outer;
-        tag_packet(skb, received, &frame.flow, epoch);
+        received->outer = *outer;
+        tag_packet(skb, received, &frame->flow, epoch);
     }
-    return NEXT;
+    return 0;
+}
+
+// Return the entry of a received TCP frame in VXLAN.
+INLINE struct cache_entry *find_received_flow(struct __sk_buff *skb, __u32 outer_bytes, __u32 vxlan_ifindex,
+                                              struct parsed_frame *frame) {
+    pull_headers(skb, outer_bytes);
+    if (!parse_frame(skb, outer_bytes, vxlan_ifindex, frame) || frame->is_control) return 0;
+    return frame->flow.protocol == IPPROTO_TCP ? map_lookup(&flows, &frame->flow) : 0;
+}
+
+PROGRAM(nic_egress) { return end_sending_trace(skb, 0); }
+
+PROGRAM(wireguard_egress) { return end_sending_trace(skb, 1); }
+
+PROGRAM(nic_ingress) {
+    struct vxlan_device *vxlan = lookup_index(&tunnel, 0);
+    struct outer_headers outer;
+    struct parsed_frame frame = {};
+    if (!vxlan || skb->pkt_type != PACKET_HOST || !parse_outer_headers(skb, vxlan, &outer)) return NEXT;
+    struct cache_entry *entry = find_received_flow(skb, OUTER_BYTES, vxlan->ifindex4, &frame);
+    if (!entry || entry->vtep[0] != outer.ip.saddr || !may_decapsulate(skb, entry, &frame, &outer)) return NEXT;
+    return decapsulate(skb, entry, &frame);
+}
+
+PROGRAM(wireguard_ingress) {
+    struct vxlan_device *vxlan = lookup_index(&tunnel, 0);
+    struct ipv6hdr *ip6 = (void *)(long)skb->data;
+    if (!vxlan || (void *)(ip6 + 1) > (void *)(long)skb->data_end || ip6->version != 6) return NEXT;
+    if (ip6->flow_lbl[2] == ACCEPTS_COMPRESSION) record_grant(ip6->saddr);
+    if (ip6->nexthdr == IPPROTO_DSTOPTS) return decompress(skb, vxlan);
+    struct outer_headers outer;
+    struct parsed_frame frame = {};
+    // Before Linux 7.3, a GSO frame would stay marked as a tunnel packet. It passes the IP stack only once anyway.
+    if (skb->gso_size || !parse_wireguard_headers(skb, vxlan, &outer)) return NEXT;
+    struct cache_entry *entry = find_received_flow(skb, WIREGUARD_OUTER_BYTES, vxlan->ifindex6, &frame);
+    if (!entry || !are_ipv6_equal(entry->vtep, outer.ip6.saddr.in6_u.u6_addr32)
+        || !may_decapsulate(skb, entry, &frame, &outer))
+        return NEXT;
+    return decapsulate_from_wireguard(skb, entry, &frame);
 }
 
 // A clsact filter outlives the router, and with it the invalidation. So the filter is only this program, which calls one

@@ -7,6 +7,7 @@ forwarded. A flow is cached only if skipping the bridge and nftables has no side
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from enum import StrEnum
 from struct import Struct
 from typing import NamedTuple, Self
 
@@ -23,15 +24,23 @@ MAX_ADMISSIONS = 256
 
 FLOW = Struct("=I6s6s16s16s2s2sBB2x")
 PROPOSAL = Struct(f"={FLOW.size}sQ")
-ADMISSION = Struct("=II4sI")
-ENTRY = Struct(f"={ADMISSION.size}xQQI92x")
+ADMISSION = Struct("=II16sI4x")
+ENTRY = Struct(f"={ADMISSION.size}xQQI108x")
 CHANGES = Struct("=8xI12xQ")
 """The count of qdisc changes, and the netlink port whose changes are not counted."""
-TUNNEL = Struct("=I2s2x")
-TRACE_BYTES = 128
+TUNNEL = Struct("=II2s2x")
+TRACE_BYTES = 136
 CANDIDATE_BYTES = 16
 ACK_SLOTS = 1 << 14
 _ADDRESS_BYTES = {4: 4, 6: 16}
+
+
+class Role(StrEnum):
+    """The function of a device, which selects its pair of eBPF programs."""
+
+    PORT = "port"
+    NIC = "nic"
+    WIREGUARD = "wireguard"
 
 
 class BridgedFlow(NamedTuple):
@@ -87,7 +96,7 @@ class ForwardTarget(NamedTuple):
     egress_ifindex: int
     is_to_tunnel: bool
     vtep: Packed | None
-    """The other host's IPv4 underlay address; None if the flow is local, or if its VXLAN runs over IPv6."""
+    """The other host's VXLAN address; None if the flow is local, or must pass the VXLAN device."""
 
 
 @dataclass(slots=True)
@@ -149,9 +158,7 @@ def find_forward_target(
             return None
     if flow.ingress_ifindex == egress or len(vteps) == len(ends):
         return None
-    return ForwardTarget(
-        egress, egress not in ports.veths_by_ifindex, next((vtep for vtep in vteps if len(vtep) == 4), None)
-    )
+    return ForwardTarget(egress, egress not in ports.veths_by_ifindex, next(iter(vteps), None))
 
 
 def _find_vxlan_ifindex(vtep: Packed, ports: BridgeForwardingView) -> int | None:

@@ -39,7 +39,7 @@ def flow(port: int, source: int, destination: int) -> BridgedFlow:
         (flow(WEB, WEB, DB), ForwardTarget(DB, False, None)),
         (flow(WEB, WEB, FAR), ForwardTarget(VXLAN, True, VTEP)),
         (flow(VXLAN, FAR, WEB), ForwardTarget(WEB, False, VTEP)),
-        (flow(WEB, WEB, FAR6), ForwardTarget(VXLAN6, True, None)),
+        (flow(WEB, WEB, FAR6), ForwardTarget(VXLAN6, True, PORTS.vtep_by_mac[mac(FAR6)])),
     ],
 )
 def test_a_flow_between_known_endpoints_is_admitted(proposed: BridgedFlow, target: ForwardTarget) -> None:
