@@ -22,11 +22,16 @@ def request(connection: HTTPConnection) -> None:
         raise HTTPException(f"status {response.status}, closing: {response.will_close}")
 
 
+def connect(server: str) -> closing[HTTPConnection]:
+    """Bind the source port, or the callers of two external IPs could share a port, and collide at a backend."""
+    return closing(HTTPConnection(server, timeout=TIMEOUT_S, source_address=("", 0)))
+
+
 def main(server: str) -> None:
     rounds, slowest_s, errors = 0, 0.0, []
-    with closing(HTTPConnection(server, timeout=TIMEOUT_S)) as kept:
+    with connect(server) as kept:
         while not select.select([sys.stdin], [], [], INTERVAL_S)[0]:
-            with closing(HTTPConnection(server, timeout=TIMEOUT_S)) as new:
+            with connect(server) as new:
                 for kind, connection in (("long-lived", kept), ("new", new)):
                     started_at = time.monotonic()
                     try:

@@ -47,7 +47,7 @@ class Flavour:
         """Return what is applied."""
         if self.release:
             released = releases.manifest(self.release)
-            return with_kernel_links(released) if self in (HELM, HELM_OPERATIONS) else released
+            return with_kernel_links(released) if self is HELM else released
         if not self.overlay:
             return with_kernel_links((DEPLOY / "kubernetes" / "weave.yaml").read_text())
         copy = WORK / "deploy"
