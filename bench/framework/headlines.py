@@ -22,12 +22,15 @@ _DEFAULT = "{weave, default installation}"
 _SWARM = "Swarm, unencrypted: {Swarm, unencrypted}"
 
 _README = (
-    Headline(
-        "TCP stream, with the kernel's WireGuard",
-        "kernel-modes",
-        "TCP throughput, `vxlan+wireguard` ÷ plain WireGuard, host to host",
-        "{} of the baseline",
-        "plain WireGuard, both under user-mode Linux",
+    *(
+        Headline(
+            f"TCP {what}, with the kernel's WireGuard",
+            "kernel-modes",
+            f"TCP {what}, weave ÷ routed WireGuard",
+            "{} of the baseline",
+            "routed WireGuard as in Flannel, both under user-mode Linux",
+        )
+        for what in ("stream", "round trips")
     ),
     Headline("TCP stream, with the userspace tunnel", "docker-peers", "TCP stream of 5 s", _DEFAULT, _SWARM),
     Headline("TCP round trips, with the userspace tunnel", "docker-peers", "TCP round trips", _DEFAULT, _SWARM),
