@@ -39,7 +39,13 @@ def measure(args: argparse.Namespace) -> Result:
         Verdict("held-delay", delay_s, NO_GOAL, AT_MOST, "s", what="with a volume: the slowest request"),
     ]
     rows = list_rows(updates, baseline, "an update with a volume")
-    notes = [f"{len(updates)} updates with a volume, with {len(responses)} requests", *late[:MAX_LISTED]]
+    failed = [
+        f"lost on {response.path}: {response.text} after {response.seconds} s"
+        for response in responses
+        if response.is_lost and response.path != KEEP_ALIVE
+    ]
+    count = f"{len(updates)} updates with a volume, with {len(responses)} requests"
+    notes = [count, *failed[:MAX_LISTED], *late[:MAX_LISTED]]
     return Result("holds", rows, verdicts, notes)
 
 
