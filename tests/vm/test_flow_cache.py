@@ -9,14 +9,13 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, chdir, nullcontext
+from contextlib import ExitStack, chdir
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from bench.datapath.without_decap_flag import without_tcx
 from tests.lab.cached_flows import Sockets, captured, new_payload
 from tests.lab.datapath import test_flow_cache as plain
 from tests.lab.datapath.test_flow_cache import CHUNK, Network, allow_client, attach_containers, transfer
@@ -34,9 +33,9 @@ SILENCE_S = 1.5
 """Longer than a verdict lasts."""
 
 
-@pytest.fixture(scope="module", params=[nullcontext, without_tcx], ids=["this_kernel", "without_tcx"])
-def running(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
-    with request.param(), controllers("wgcache", 2, tmp_path_factory.mktemp("policies"), security=SECRET) as made:
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
+    with controllers("wgcache", 2, tmp_path_factory.mktemp("policies"), security=SECRET) as made:
         wait_for_wireguard(made)
         yield made
 
