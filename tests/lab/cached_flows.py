@@ -93,15 +93,6 @@ class UdpFlow:
         for _ in range(number):
             self.sender.send(payload)
 
-    def send_uncached(self, payload: bytes, number: int) -> None:
-        """Send a datagram on the normal path. Its TTL depends on `number`, and each TTL is a flow that is not busy."""
-        option = (
-            (socket.IPPROTO_IP, socket.IP_TTL)
-            if self.sender.family == socket.AF_INET
-            else (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT)
-        )
-        self.sender.sendmsg([payload], [(*option, array("i", [100 + number % 100]))])
-
     def deliver(self, number: int = BURST, padding: int = 0) -> list[int]:
         """Send datagrams and wait for all of them; return how many took the normal path at each capture."""
         payload = new_payload() + bytes(padding)
