@@ -21,12 +21,12 @@ from bench.testbed import handmade
 from bench.testbed.iperf import Path, servers
 from bench.testbed.round_trips import echo_servers
 from tests.lab.dockerd import Dockerd
+from weave.api.report import MODE_WIREGUARD
 from weave.lab import kernel
 from weave.lab.names import host_name
 
 LAB = "benchrouted"
 WEAVE, ROUTED = "weave", "routed WireGuard"
-MODE = "vxlan+wireguard"
 GOAL = 0.95
 HOSTS = (206, 207)
 MTU = 1420
@@ -46,7 +46,7 @@ INSTRUCTIONS_PER_S = 1e9
 def compare(result: Result, args: argparse.Namespace) -> None:
     """Measure both networks in turns, and add the rows and verdicts to `result`."""
     with ExitStack() as stack:
-        weave = stack.enter_context(default_installation(LAB, "--flow-cache", args.congestion, mode=MODE))
+        weave = stack.enter_context(default_installation(LAB, "--flow-cache", args.congestion, MODE_WIREGUARD))
         routed, routed_server = _build_routed_network(args.congestion)
         stack.enter_context(servers([*weave.servers, routed_server]))
         trips = stack.enter_context(echo_servers([*weave.servers, routed_server], cpu_time=False))

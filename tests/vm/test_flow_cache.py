@@ -18,16 +18,17 @@ import pytest
 
 from tests.lab.cached_flows import Sockets, captured, new_payload
 from tests.lab.datapath import test_flow_cache as plain
-from tests.lab.datapath.test_flow_cache import CHUNK, Network, allow_client, attach_containers, transfer
+from tests.lab.datapath.test_flow_cache import CHUNK, Network, addresses, allow_client, transfer
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.releases import LAST_RELEASE, weave_release
 from tests.lab.world import LAB, SECRET
+from weave.api.report import MODE_WIREGUARD
 from weave.lab.names import namespace
 from weave.net.model import WIREGUARD_DEVICE
 from weave.system.checksum import ones_complement_sum
 
+__all__ = ["addresses"]
 pytestmark = LAB
-MODE = "vxlan+wireguard"
 WIREGUARD_MTU = 1420
 SILENCE_S = 1.5
 """Longer than a verdict lasts."""
@@ -41,13 +42,8 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
 
 
 def wait_for_wireguard(running: Controllers) -> None:
-    running.world.wait_for_link("h1", "h2", MODE)
-    running.world.wait_for_link("h2", "h1", MODE)
-
-
-@pytest.fixture(scope="module")
-def addresses(running: Controllers) -> dict[str, dict[int, str]]:
-    return attach_containers(running)
+    running.world.wait_for_link("h1", "h2", MODE_WIREGUARD)
+    running.world.wait_for_link("h2", "h1", MODE_WIREGUARD)
 
 
 @pytest.fixture

@@ -148,10 +148,6 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
 
 @pytest.fixture(scope="module")
 def addresses(running: Controllers) -> dict[str, dict[int, str]]:
-    return attach_containers(running)
-
-
-def attach_containers(running: Controllers) -> dict[str, dict[int, str]]:
     found = {
         name: dict(
             zip(

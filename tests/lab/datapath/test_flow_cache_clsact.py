@@ -11,13 +11,14 @@ import pytest
 
 from bench.datapath.without_decap_flag import without_tcx
 from tests.lab.cached_flows import BURST, Sockets, new_payload
-from tests.lab.datapath.test_flow_cache import VXLAN, Network, allow_client, attach_containers
+from tests.lab.datapath.test_flow_cache import VXLAN, Network, addresses, allow_client
 from tests.lab.policy import Controllers, controllers, policy
 from tests.lab.world import LAB
 from weave.features.flows.cache.controller import reason_unsupported
 from weave.lab import kernel
 from weave.lab.names import namespace
 
+__all__ = ["addresses"]
 pytestmark = [*LAB, pytest.mark.exhaustive, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
 FOREIGN_FILTER = "u32 match ip dst 192.0.2.1/32 flowid 1:1"
 EXPIRY_S = 1.0
@@ -27,11 +28,6 @@ EXPIRY_S = 1.0
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
     with without_tcx(), controllers("clsact", 2, tmp_path_factory.mktemp("policies")) as made:
         yield made
-
-
-@pytest.fixture(scope="module")
-def addresses(running: Controllers) -> dict[str, dict[int, str]]:
-    return attach_containers(running)
 
 
 @pytest.fixture
