@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from weave.netlink.connection import Netlink
-from weave.netlink.netfilter.conntrack import NETLINK_SOCK_DIAG, NatEntry, destroy_client_socket
+from weave.netlink.netfilter.conntrack import NETLINK_SOCK_DIAG, OPEN_TCP_STATES, NatEntry, destroy_client_socket
 from weave.nft.conntrack import StaleEntryFilter, delete_entries, read_entries
 from weave.traffic.balancing.connections import BackendPoolSnapshot, build_missing_dnat_predicate
 from weave.traffic.balancing.pools import Frontend
@@ -44,6 +44,8 @@ def reset_unacknowledged_connections(netlink: Netlink, snapshot: BackendPoolSnap
 
 
 def _destroy_client_sockets(entries: Collection[NatEntry]) -> None:
-    if entries:
+    # The kernel finds a socket by its tuple, and a new connection may have reused the tuple of a closed one.
+    requests = [destroy_client_socket(entry) for entry in entries if entry.tcp_state in OPEN_TCP_STATES]
+    if requests:
         with Netlink(NETLINK_SOCK_DIAG) as sockets:
-            sockets.run_collecting_errors([destroy_client_socket(entry) for entry in entries])
+            sockets.run_collecting_errors(requests)

@@ -10,7 +10,7 @@ from struct import Struct
 
 from weave.model.addresses import IPAddress, IPNetwork, ip_address
 from weave.model.protocols import IPPROTO_TCP, IPPROTO_UDP
-from weave.netlink.netfilter.conntrack import TCP_CONNTRACK_ESTABLISHED, FiveTuple, NatEntry
+from weave.netlink.netfilter.conntrack import OPEN_TCP_STATES, TCP_CONNTRACK_ESTABLISHED, FiveTuple, NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
 from weave.system.checksum import with_checksum
 from weave.wire import WireError
@@ -18,8 +18,6 @@ from weave.wire import WireError
 RECORD = Struct(">BBB?I16s16s16s16sHHHH")
 """Address length, protocol, TCP state, reply seen, timeout; then the addresses and the ports of: the client, the
 destination before DNAT, the destination after DNAT, and the source after SNAT."""
-OPEN_TCP_STATES = range(1, 6)
-"""The conntrack states from SYN_SENT to CLOSE_WAIT, in which data may still follow."""
 UNACKNOWLEDGED_TIMEOUT_S = 300
 """conntrack's timeout of an established connection while data is in flight."""
 MAX_TIMEOUT_S = 86400
