@@ -58,6 +58,11 @@ def read_programs(elf: bytes) -> dict[str, object]:
     return programs
 
 
+def hash_sources() -> str:
+    """Return the digest of the source and its headers, by which a test without clang detects outdated bytecode."""
+    return sha256(b"".join(path.read_bytes() for path in sorted(SOURCE.parent.glob("*.[ch]")))).hexdigest()
+
+
 def build() -> str:
     """Compile the source, and return the text of `bytecode.json`."""
     elf = subprocess.check_output(
@@ -78,7 +83,7 @@ def build() -> str:
         ]
     )
     compiler = subprocess.check_output(["clang", "--version"], text=True).partition("\n")[0]
-    fields = {"source_sha256": sha256(SOURCE.read_bytes()).hexdigest(), "compiler": compiler, **read_programs(elf)}
+    fields = {"source_sha256": hash_sources(), "compiler": compiler, **read_programs(elf)}
     return "{\n" + ",\n".join(f' "{name}": {json.dumps(value)}' for name, value in fields.items()) + "\n}\n"
 
 

@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Collection
 from contextlib import ExitStack, closing
+from typing import NamedTuple
 
 import trio
 
@@ -40,6 +41,13 @@ COMPRESSION_DRAIN_S = 0.25
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENODEV, errno.EINVAL, errno.EACCES)
 
 
+class Nic(NamedTuple):
+    """The device that carries VXLAN to a VTEP."""
+
+    ifindex: int
+    role: Role
+
+
 class FlowCacheManager:
     """Adds flows to the flow cache and removes them, while the cache's eBPF programs are loaded."""
 
@@ -56,7 +64,7 @@ class FlowCacheManager:
         """The number of packets that the cache has forwarded, as of the last sweep."""
         self._vxlan_port = udp_port
         self._qdiscs: QdiscSnapshot | None = None
-        self._nic_by_vtep: dict[Packed, int | None] = {}
+        self._nic_by_vtep: dict[Packed, Nic | None] = {}
         """The NIC towards each VTEP with a cached flow; None if the VXLAN device cannot be skipped."""
         self._attached_nics: dict[int, Role] = {}
         self._last_attachment: tuple[dict[int, Role], int] | None = None
@@ -135,11 +143,11 @@ class FlowCacheManager:
             self._admissions_since_sweep += 1
             nic = None if target.vtep is None else self._find_nic_for_vtep(target.vtep)
             conntrack.set_tcp_liberal(self._conntrack_netlink, [flow])
-            if target.vtep is None or nic is None or nic in qdiscs.devices_with_ingress_qdisc:
+            if target.vtep is None or nic is None or nic.ifindex in qdiscs.devices_with_ingress_qdisc:
                 self._bpf_cache.add_flow(key, target._replace(vtep=None), qdiscs.qdisc_change_count)
             else:
                 self._bpf_cache.add_flow(key, target, qdiscs.qdisc_change_count)
-                self._attached_nics[nic] = Role.NIC if len(target.vtep) == 4 else Role.WIREGUARD
+                self._attached_nics[nic.ifindex] = nic.role
             self.cached_flows[key] = CachedFlow(flow, target, qdiscs.qdisc_change_count)
 
     def _evict_flows(self, keys: Collection[bytes]) -> None:
@@ -166,7 +174,7 @@ class FlowCacheManager:
                 self._attached_nics.pop(device, None)
         return self._qdiscs
 
-    def _find_nic_for_vtep(self, vtep: Packed) -> int | None:
+    def _find_nic_for_vtep(self, vtep: Packed) -> Nic | None:
         """Return the device of the route to a VTEP; None if there is no route, or the programs do not support it."""
         if vtep not in self._nic_by_vtep:
             try:
@@ -176,12 +184,14 @@ class FlowCacheManager:
                 if exc.code not in _NO_ROUTE:
                     raise
                 link = None
-            self._nic_by_vtep[vtep] = link.index if link is not None and _is_supported(link, vtep) else None
+            self._nic_by_vtep[vtep] = None if link is None else _as_supported_nic(link, vtep)
         return self._nic_by_vtep[vtep]
 
 
-def _is_supported(link: NetworkDevice, vtep: Packed) -> bool:
-    """Return whether the programs can write the headers of a device: IPv4 on Ethernet, or IPv6 in WireGuard."""
+def _as_supported_nic(link: NetworkDevice, vtep: Packed) -> Nic | None:
+    """Return the device if the programs can write its headers: IPv4 on Ethernet, or IPv6 in WireGuard."""
     if len(vtep) == 4:
-        return bool(link.mac) and not link.is_loopback
-    return link.name == WIREGUARD_DEVICE and not is_older_kernel(os.uname().release, MIN_KERNEL_FOR_WIREGUARD)
+        return Nic(link.index, Role.NIC) if link.mac and not link.is_loopback else None
+    if link.name != WIREGUARD_DEVICE or is_older_kernel(os.uname().release, MIN_KERNEL_FOR_WIREGUARD):
+        return None
+    return Nic(link.index, Role.WIREGUARD)

@@ -2,7 +2,7 @@
 
 Caching a flow never allows additional traffic: the eBPF programs forward only what the bridge and nftables have just
 forwarded. A flow is cached only if skipping the bridge and nftables has no side effect. The structures match those in
-`programs.c`.
+`state.h`.
 """
 
 from collections.abc import Collection

@@ -3,12 +3,12 @@
 import errno
 import json
 import os
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
 import trio
 
+from scripts.bytecode import hash_sources
 from tests.unit.features.flows.cache.ports import PORTS, WEB
 from tests.unit.threads import run_without_thread
 from weave.api.text.status import format_flow_cache_state
@@ -21,8 +21,7 @@ from weave.system.reconciler import running_reconcilers
 
 
 def test_the_shipped_bytecode_was_compiled_from_the_current_source() -> None:
-    digest = sha256(BYTECODE.with_name("programs.c").read_bytes()).hexdigest()
-    assert json.loads(BYTECODE.read_text())["source_sha256"] == digest, "run `make bytecode`"
+    assert json.loads(BYTECODE.read_text())["source_sha256"] == hash_sources(), "run `make bytecode`"
 
 
 def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
