@@ -106,7 +106,7 @@ spec:
         - operator: Exists
       initContainers:
         - name: uninstall
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-kube, uninstall-node, --purge]
           envFrom:
@@ -131,7 +131,7 @@ spec:
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       containers:
         - name: done
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [sleep, infinity]
           resources:
@@ -202,7 +202,7 @@ spec:
         - {key: node.kubernetes.io/unreachable, effect: NoExecute, value: never}
       containers:
         - name: uninstall
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-kube, uninstall, --external-ips, --purge]
           envFrom:

@@ -48,7 +48,7 @@ spec:
         - operator: Exists
       containers:
         - name: http-proxy # runs haproxy while a policy has HTTP rules
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-npc, --http-proxy=only]
           envFrom:

@@ -174,7 +174,7 @@ spec:
         - operator: Exists
       initContainers:
         - name: prepare-kernel
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command:
             - sh
@@ -200,7 +200,7 @@ spec:
             - {name: modules, mountPath: /lib/modules, readOnly: true}
       containers:
         - name: weave
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-kube, router, --secret-file=/etc/weave/secret/password]
           workingDir: /tmp # writable, for commands such as `weave check`
@@ -246,7 +246,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: agent
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-kube, agent]
           envFrom:
@@ -282,7 +282,7 @@ spec:
             - {name: cni-networks, mountPath: /etc/cni/multus/net.d, readOnly: true}
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: weave-npc
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           # The port serves only metrics and readiness.
           command: [weave-npc, --http-proxy=apart, --metrics-addr, "0.0.0.0:6781"]
@@ -319,7 +319,7 @@ spec:
             - {name: run, mountPath: /run/weave}
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: http-proxy # runs haproxy while a policy has HTTP rules
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-npc, --http-proxy=only]
           envFrom:

@@ -8,7 +8,7 @@
 # First create /etc/weave/password, the same on all hosts. Then run `weave prepare-host` with the wrapper script.
 services:
   sleeve:
-    image: ${WEAVE_SLEEVE_IMAGE:-weave.local/weave:4.1.0}
+    image: ${WEAVE_SLEEVE_IMAGE:-weave.local/weave:4.1.0.dev0}
     container_name: weave-sleeve
     command: [weave-sleeve]
     restart: always
@@ -20,7 +20,7 @@ services:
       - /run/weave:/run/weave
 
   router:
-    image: ${WEAVE_IMAGE:-weave.local/weave:4.1.0}
+    image: ${WEAVE_IMAGE:-weave.local/weave:4.1.0.dev0}
     container_name: weave
     # The shell splits the peer list; podman-compose would pass the list as one argument, even if it is empty.
     command: [sh, -fc, "exec weave-host --sleeve-apart ${WEAVE_PEERS:-}"]

@@ -8,7 +8,7 @@
 # First create /etc/weave/password, the same on all hosts. For Podman, use compose.podman.yaml.
 services:
   sleeve:
-    image: ${WEAVE_SLEEVE_IMAGE:-weave.local/weave:4.1.0}
+    image: ${WEAVE_SLEEVE_IMAGE:-weave.local/weave:4.1.0.dev0}
     container_name: weave-sleeve
     command: [weave-sleeve]
     restart: always
@@ -20,7 +20,7 @@ services:
       - /run/weave:/run/weave
 
   router:
-    image: ${WEAVE_IMAGE:-weave.local/weave:4.1.0}
+    image: ${WEAVE_IMAGE:-weave.local/weave:4.1.0.dev0}
     container_name: weave
     command: weave-host --sleeve-apart ${WEAVE_PEERS:-}
     restart: always

@@ -44,7 +44,7 @@ spec:
         - operator: Exists
       containers:
         - name: sleeve
-          image: weave.local/weave:4.1.0
+          image: weave.local/weave:4.1.0.dev0
           imagePullPolicy: IfNotPresent
           command: [weave-sleeve]
           envFrom:
