@@ -143,7 +143,7 @@ class FlowCacheManager:
             self._admissions_since_sweep += 1
             nic = None if target.vtep is None else self._find_nic_for_vtep(target.vtep)
             conntrack.set_tcp_liberal(self._conntrack_netlink, [flow])
-            if target.vtep is None or nic is None or nic.ifindex in qdiscs.devices_with_ingress_qdisc:
+            if nic is None or nic.ifindex in qdiscs.devices_with_ingress_qdisc:
                 self._bpf_cache.add_flow(key, target._replace(vtep=None), qdiscs.qdisc_change_count)
             else:
                 self._bpf_cache.add_flow(key, target, qdiscs.qdisc_change_count)
